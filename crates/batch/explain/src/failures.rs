@@ -257,8 +257,8 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
                 details.extend(bytes.map(|bytes| format!("{label} {}", format_bytes(bytes))));
             }
         }
-        // An earlier execution may have had another limit.
-        "DeadlineExceeded" if !is_from_earlier_execution(snapshot, attempt) => {
+        // An earlier run of the sweep may have had another limit.
+        "DeadlineExceeded" if !is_from_earlier_run(snapshot, attempt) => {
             let limit = steering::find_timeout(&snapshot.job).map(|limit| limit.as_secs());
             let is_default = find_run_time(snapshot, DEFAULT_RUN_TIME_ANNOTATION).is_some()
                 && steering::find_annotated_timeout(&snapshot.job.metadata).is_none();
@@ -283,7 +283,7 @@ fn find_run_time(snapshot: &JobSnapshot, annotation: &str) -> Option<u64> {
     run_time::parse(text).map(i64::unsigned_abs)
 }
 
-fn is_from_earlier_execution(snapshot: &JobSnapshot, attempt: &Attempt) -> bool {
+fn is_from_earlier_run(snapshot: &JobSnapshot, attempt: &Attempt) -> bool {
     let created = snapshot.job.metadata.creation_timestamp.as_ref();
     Continuation::from_job(&snapshot.job).previous.is_some()
         && created.is_some_and(|created| attempt.created_at < created.0)

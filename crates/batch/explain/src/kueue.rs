@@ -11,7 +11,7 @@ pub const QUEUE_LABEL: &str = "kueue.x-k8s.io/queue-name";
 /// The label of a Workload that has the UID of the queued object.
 pub const JOB_UID_LABEL: &str = "kueue.x-k8s.io/job-uid";
 
-/// A Job's place in Kueue.
+/// A Job's queue and Workload in Kueue.
 #[derive(Debug, Clone)]
 pub struct QueueEntry {
     /// The name of the LocalQueue.

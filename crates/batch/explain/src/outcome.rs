@@ -24,7 +24,7 @@ use crate::{
     waiting,
 };
 
-/// Formats the sweep's counters, and the run time of its newest execution.
+/// Formats the sweep's counters, and the duration of its newest run.
 pub fn summarize(snapshot: &JobSnapshot) -> String {
     let status = snapshot.job.status.clone().unwrap_or_default();
     let SweepStatus { items, succeeded, failed, .. } =

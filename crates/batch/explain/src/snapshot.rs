@@ -21,7 +21,7 @@ use crate::{WebhookSource, kueue::QueueEntry, queue::QueueView, scheduling, text
 /// What is known about a Job. Only `job` and `now` are required.
 #[derive(Debug, Clone, Default)]
 pub struct JobSnapshot {
-    /// The newest execution of the sweep, or its last recorded version.
+    /// The newest Job of the sweep, or its last recorded version.
     pub job: Job,
     /// Set if `job` comes from `record`.
     pub is_archived: bool,
@@ -43,7 +43,7 @@ pub struct JobSnapshot {
     pub webhooks: Vec<WebhookSource>,
     /// Set if the Job is suspended and is meant for Kueue.
     pub kueue: Option<QueueEntry>,
-    /// The newest execution of each sweep that this one depends on.
+    /// The newest Job of each sweep that this one depends on.
     pub dependencies: Vec<Job>,
     pub record: Option<JobRecord>,
     /// From the history API or [`group_pod_failures`](crate::group_pod_failures).

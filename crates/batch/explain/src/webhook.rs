@@ -40,7 +40,7 @@ pub fn advise(
         matching.retain(|source| source.is_called_in(reason));
     }
     let names = Vec::from_iter(matching.iter().map(|source| source.configuration.as_str()));
-    let place =
+    let location =
         if names.is_empty() { String::new() } else { format!(" of {}", names.join(" or ")) };
     let advice = match rejection {
         WebhookRejection::Denied { .. } => {
@@ -56,5 +56,5 @@ pub fn advise(
         }
     };
     let commands = names.iter().map(|&name| format_command(&["describe", name], command_arguments));
-    Some((format!("Webhook {webhook}{place} {advice}"), commands.collect()))
+    Some((format!("Webhook {webhook}{location} {advice}"), commands.collect()))
 }

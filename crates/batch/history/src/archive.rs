@@ -97,7 +97,8 @@ impl Archive {
     /// Like [`Archive::open`], with the archive's stored limits. `limits` are saved in the local
     /// records that this handle writes, and govern only those.
     pub fn open_for_run(directory: &Path, limits: RetentionOverrides) -> Self {
-        // `maintain` reports unreadable limits, and then removes nothing.
+        // Falling back to the defaults is safe: `maintain` reads the limits again, and fails
+        // without removing anything if they are unreadable.
         let stored = Retention::load(directory).unwrap_or_default();
         Archive { run_limits: Some(limits), ..Archive::open(directory, stored) }
     }
@@ -314,8 +315,10 @@ impl Archive {
     }
 
     /// Passes the JSON of every manifest and attempt to `visit` with its Job's UID, even if this
-    /// version cannot decode it. A missing manifest is empty. `namespace` selects by name and UID,
-    /// which the records of runs lack. Fails while a damaged copy may hold more.
+    /// version cannot decode it. A missing manifest is passed as an empty one.
+    ///
+    /// `namespace` is a name and a UID, or no UID for the records of `piecework run`. The call
+    /// fails while a damaged copy of the archive exists, because that may hold further documents.
     pub fn visit_documents(
         &self,
         namespace: Option<(&str, Option<&str>)>,
@@ -362,7 +365,7 @@ impl Archive {
         self.database.directory.as_deref().is_some_and(directory::has_damaged)
     }
 
-    /// Erases the damaged archive that this one replaced. [`Archive::damage_notice`] remains.
+    /// Erases the damaged archive that this one replaced. [`Archive::damage_notice`] still warns.
     pub fn purge_damaged_copy(&self) -> Result<()> {
         Ok(self.database.directory.as_deref().map_or(Ok(()), directory::remove_damaged)?)
     }

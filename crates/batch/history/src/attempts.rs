@@ -21,7 +21,8 @@ use crate::{
 /// The approximate size of an attempt's row and index entries, without its free text.
 /// Stored totals include it, so changing it needs a migration.
 const ROW_BYTES: usize = 700;
-/// Narrows down by Job and Pod UID. IDs start with that UID and a dot, and '/' follows '.'.
+/// Selects the attempts of one Job and Pod as a range of IDs. An ID starts with the Pod's UID and a
+/// dot, and '/' is the next character after '.'.
 const OF_POD: &str = "job = ?1 AND id >= ?2 || '.' AND id < ?2 || '/'";
 const SELECT: &str = "SELECT seq, from_agent, attempt, item, started FROM attempts";
 

@@ -40,8 +40,10 @@ const SETTINGS: &str =
     "PRAGMA secure_delete = ON; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -1024;";
 const LOCAL_JOURNAL: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
     PRAGMA wal_autocheckpoint = 4000; PRAGMA journal_size_limit = 20000000;";
-/// A WAL needs memory that all users share. The journal's header stays in place, because a host
-/// that had cached its absence would not roll back after another's crash. The final read unlocks.
+/// The settings for a network filesystem, where a WAL cannot work because it needs shared memory.
+///
+/// The rollback journal is never deleted. A host that had cached the file's absence would not roll
+/// back after another host's crash. The final read releases the exclusive lock.
 const SHARED_JOURNAL: &str = "PRAGMA synchronous = FULL; PRAGMA journal_size_limit = 512;
     PRAGMA journal_mode = PERSIST; PRAGMA locking_mode = NORMAL; PRAGMA user_version;";
 
@@ -106,9 +108,11 @@ impl Connection {
 
     fn connect(generation: &Generation, is_exclusive: bool) -> Result<Self> {
         let path = generation.database();
-        // The outputs directory is created last. SQLite would take a truncated file for a new one.
+        // SQLite treats an empty file as a new database. The outputs directory is created last, so
+        // if it exists, an empty database has been truncated.
         let initialized = generation.outputs().exists();
-        // Only the marker tells the file server, to which the directory is local.
+        // On the file server itself the directory is local, so only the marker shows that other
+        // hosts use it.
         let marker = generation.root.join(directory::SHARED);
         let is_shared = marker.exists() || piecework_fs::is_network_directory(&generation.root);
         let sqlite = rusqlite::Connection::open(&path)?;

@@ -125,7 +125,7 @@ impl Database {
         // PostgreSQL syncs each commit.
         if *synced < needed && self.shared.is_none() {
             let covered = self.writes.load(Ordering::SeqCst);
-            // The writer's turn comes after a commit that is in progress.
+            // Taking the write connection waits for a commit that is in progress.
             sync_file(self.with_writer(|db| Ok(locate_wal(db)))?)?;
             *synced = covered;
         }

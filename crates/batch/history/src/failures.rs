@@ -258,8 +258,8 @@ fn list_working_hardware(db: &Connection, job: i64) -> Result<BTreeSet<(String, 
         .collect())
 }
 
-/// Clears the common node and devices, unless several items failed there and others succeeded
-/// elsewhere.
+/// Keeps the node and devices that the group's attempts have in common only if they look faulty:
+/// several items failed on them, while others succeeded elsewhere.
 fn keep_suspect_hardware(group: &mut FailureGroup, working: &BTreeSet<(String, Vec<String>)>) {
     let node = group.node.take();
     let mut devices = std::mem::take(&mut group.devices);

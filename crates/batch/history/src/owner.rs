@@ -14,7 +14,7 @@ pub(crate) fn claim(root: &Path, has_global_locks: bool) -> io::Result<()> {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let reason = match fs::read_to_string(&path) {
         Ok(owner) if owner.trim() == host => return Ok(()),
-        // Its claim was cut short, by a full disk for example.
+        // An earlier write of the file failed, on a full disk for example.
         Ok(owner) if owner.is_empty() => return fs::write(path, host),
         Ok(owner) => format!("it belongs to the host {:?}", owner.trim()),
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),

@@ -47,8 +47,9 @@ pub(crate) struct Session {
     pub(crate) storage: Arc<SharedStorage>,
     client: Client,
     task: AbortHandle,
-    /// The storage's count at the login. Any later timeout retires this session, or each idle
-    /// connection to a frozen host would hold up another request.
+    /// The storage's number of timeouts when this session logged in. After any further timeout the
+    /// session is not reused. Otherwise each idle connection to a frozen host would hold up one
+    /// more request.
     earlier_timeouts: u64,
     /// Set by any failure, because PostgreSQL would turn a later commit into a rollback.
     has_failed: Cell<bool>,

@@ -175,7 +175,8 @@ pub(crate) fn merge(
     stored.record.deleted_at = deleted_at;
     let ended = (stored.record.outcome != JobOutcome::Active)
         .then(|| stored.record.finished_at.or(deleted_at).unwrap_or(now).as_microsecond());
-    // This counts as a change of the archive, but leaves the Job's fence where it is.
+    // Advance the archive's sequence number but not the Job's, which would make the reports in
+    // progress fail their `Fence` check.
     db.next_seq()?;
     db.execute("UPDATE jobs SET ended = ? WHERE id = ?", (ended, job.id))?;
     if job.counts_successes() {
@@ -195,7 +196,7 @@ fn insert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<Job
         Origin::Namespace(uid) => (Some(uid), None),
         Origin::Local(run) => (None, Some(run)),
     };
-    // A position is higher than every earlier ID.
+    // A new sequence number is higher than every earlier ID, so no ID is reused.
     let id = db.next_seq()?;
     db.execute(
         "INSERT INTO jobs (id, seq, snapshot, uid, name, namespace, namespace_uid, run, rerun_of,
@@ -283,7 +284,8 @@ pub(crate) fn list(
     let mut bytes = 0;
     let next = db.find_map(&format_list_sql(scope, query), params, |row| {
         let job = match query.rerun_of {
-            // Without it, the results that it has superseded would pass for the newest.
+            // An undecodable rerun is an error. If it were skipped, the results that it replaced
+            // would look like the newest.
             Some(_) => Some(JobRow::decode(row)?),
             None => db.skip_undecodable(row.get(0)?, JobRow::decode(row))?,
         };

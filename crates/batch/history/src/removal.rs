@@ -37,7 +37,8 @@ pub(crate) fn purge(db: &Connection, uid: &str) -> Result<()> {
     Ok(())
 }
 
-/// Hides a record for retention. One that ends with its Job is no gap, so its name is not kept.
+/// Hides a record for retention. Its name is kept to tell readers what was dropped, unless the
+/// record was meant to be removed with its Job.
 pub(crate) fn drop_record(db: &Connection, job: i64) -> Result<()> {
     let Some(row) = records::load_by_id(db, job)? else { return Ok(()) };
     let name = if row.snapshot.ends_with_job { "" } else { &row.snapshot.record.metadata.name };

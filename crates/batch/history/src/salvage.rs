@@ -33,7 +33,7 @@ pub(crate) const TABLES: [(&str, &str); 10] = [
     ("usage", "seq"),
     ("charged_pods", "seq"),
 ];
-/// How many keys of a table to try in vain if the highest key is unknown.
+/// How often to restart the scan of a damaged table if its highest key is unknown.
 const MAX_BLIND_SEEKS: i64 = 1 << 20;
 /// Removes the rows whose parent is lost, and marks lost outputs.
 const RESTORE_CONSISTENCY: &str = "
@@ -151,7 +151,8 @@ fn rebuild_records(source: &rusqlite::Connection, target: &Connection) -> Result
     for id in target.query_all(sql, [], |row| row.get::<i64>(0))? {
         let manifest = target.skip_undecodable(id, records::read_manifest(target, id))?.flatten();
         let Some(record) = manifest.as_deref().and_then(summarize_manifest) else { continue };
-        // The index has a copy of the column. Without it, only administrators see the record.
+        // The row is lost, but the index may still have the namespace's UID. Without that, only
+        // administrators see the record.
         let sql = "SELECT namespace_uid FROM jobs INDEXED BY jobs_by_namespace WHERE +id = ?";
         let origin = skip_damage(source.query_row(sql, [id], |row| row.get::<_, String>(0)))?
             .map_or_else(|| Origin::Local("salvaged".to_owned()), Origin::Namespace);

@@ -47,8 +47,8 @@ impl PassedFiles {
     }
 }
 
-/// Detects OOM kills. On cgroup v1, the runner can outlive the victim, and the next item must not
-/// be blamed.
+/// Detects OOM kills in the container. On cgroup v1, the runner can survive the kill of an item's
+/// process. It must then stop, or the agent would blame a later item for the kill.
 pub struct OomCounter {
     file: File,
     initial: u64,

@@ -22,8 +22,8 @@ const BLOCK_BYTES: u64 = 512;
 pub struct DiskBlame<'a> {
     /// The directories that the node provides: the container's root and the working directory.
     roots: Vec<&'a Path>,
-    /// An item that takes this many bytes has filled the disk: half of what was free, and a
-    /// hundredth of the disk.
+    /// An item that writes this many bytes is blamed for a full disk. It is half of the free space
+    /// at the item's start, but at least a hundredth of the disk.
     limit: u64,
     written: u64,
     /// In seconds and nanoseconds, by the clock that stamps files.
@@ -42,8 +42,8 @@ impl<'a> DiskBlame<'a> {
         Some(Self { roots, limit, written: count_written(), began_at: (now.tv_sec, now.tv_nsec) })
     }
 
-    /// Fails if the item has failed on a disk that something else has filled. If the item had
-    /// another reason of its own, its next attempt shows that.
+    /// Returns an error if the item failed while the disk was full of other data. The node is then
+    /// at fault, and the item runs again. If it has a fault of its own, that attempt will show it.
     pub fn check(&self, exit: &ItemExit) -> io::Result<()> {
         let has_error = exit.cause == ExitCause::Exited && exit.code != 0;
         if has_error

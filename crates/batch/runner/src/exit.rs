@@ -24,7 +24,7 @@ pub struct ItemExit {
     pub cpu_microseconds: Option<u64>,
     /// The most memory that the item's processes needed at one time.
     pub peak_memory_bytes: Option<u64>,
-    /// Of all that it wrote.
+    /// The checksum of all its output.
     pub checksum: Checksum,
     /// The root of its collected files, which have been stored.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,8 @@ impl ItemExit {
     }
 }
 
-/// Work that was cut short or misplaced, which an item's own exit code does not show.
+/// A problem that the item's exit code does not show, such as a killed background process or a file
+/// that was written to the wrong directory.
 pub(crate) struct Incident {
     pub cause: ExitCause,
     pub message: String,

@@ -1,8 +1,8 @@
 //! The files through which the runner hands an item's collected files to the agent.
 //!
 //! The runner writes a bundle to [`OUTBOX_FILE`] and a new number to [`REQUEST_FILE`], and waits
-//! until [`RESPONSE_FILE`] has that number. The item ends only then, and a restarted agent finds the
-//! request again. While an item runs, the request file also has its [`PendingItem`].
+//! until [`RESPONSE_FILE`] has that number. The item ends only then, and a restarted agent finds
+//! the request again. While an item runs, the request file also has its [`PendingItem`].
 
 use std::{
     fs::{File, Permissions},
@@ -32,12 +32,13 @@ use crate::{add_path, container_files::PassedFiles};
 pub const OUTBOX_FILE: &str = "outbox";
 /// The name of the file with the number of the latest request.
 pub const REQUEST_FILE: &str = "request";
-/// The name of the file with the number and [`Response`] of the last answered request.
+/// The name of the file with the number of the last answered request, and its [`Response`].
 pub const RESPONSE_FILE: &str = "receipt";
 /// The size of those two files. They start as zeros, so that writing them needs no more space.
 pub const SLOT_BYTES: usize = 4096;
 const NUMBER_BYTES: usize = size_of::<u32>();
-/// The byte of the request file, after the [`PendingItem`], that is 1 while the bundle has no room.
+/// The offset of a byte in the request file, after the [`PendingItem`]. It is 1 while the runner
+/// waits for disk space to write the bundle.
 const WAITING_OFFSET: u64 = 16;
 const SPACE_PAUSE: Duration = Duration::from_secs(1);
 /// A reason of this many characters fits even if it consists of JSON escapes.
@@ -198,7 +199,8 @@ impl Outbox {
             // On a copy-on-write filesystem even this can fail, which loses only the Event.
             let _ = self.request.write_all_at(&[1], WAITING_OFFSET);
             sleep_unless_orphaned(SPACE_PAUSE)?;
-            // A futile attempt would fill the disk for other writers.
+            // Try again only if the bundle fits, because a failed try fills the disk for other
+            // writers.
             let disk = fstatvfs(&self.bundle)?;
             if disk.f_bavail.saturating_mul(disk.f_frsize) > selection.size() {
                 written = selection.write_bundle(&self.bundle);
@@ -228,7 +230,8 @@ impl Outbox {
     }
 }
 
-/// A stop signal stays pending, so that the grace period can be used for the transfer.
+/// Sleeps, but fails if the shim dies. A stop signal is left pending, so that the transfer can
+/// continue during the grace period.
 fn sleep_unless_orphaned(pause: Duration) -> io::Result<()> {
     let orphaned = SignalFd::new(&SigSet::from_iter([HostProcess::ORPHANED_SIGNAL]))?;
     let mut sources = [PollFd::from_borrowed_fd(orphaned.as_fd(), PollFlags::IN)];

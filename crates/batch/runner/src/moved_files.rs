@@ -114,7 +114,8 @@ fn list_files(root: &Path) -> impl Iterator<Item = (Fingerprint, PathBuf)> {
     })
 }
 
-/// Returns `false` if `kept` was there all along and `copy` is named after another original.
+/// Returns whether `copy` may be a copy of `kept`, a file that is still in the caller's directory.
+/// It is not if `kept` was there from the start and `copy` has the name of another original.
 fn can_be_source(kept: &Path, copy: &Path, originals: &BTreeSet<PathBuf>) -> bool {
     let is_namesake = |path: &Path| path.file_name() == copy.file_name();
     is_namesake(kept)

@@ -57,7 +57,8 @@ pub struct Plan {
     /// Whether the output in the journal is also written to the container's log.
     pub copies_to_log: bool,
     pub umask: Option<u32>,
-    /// The working directory, if it is the only part of its parents that outlives the container.
+    /// The directory that `--here` shares with the caller. It is the working directory, and files
+    /// in its parents vanish with the container.
     pub caller_directory: Option<PathBuf>,
     /// The mount points of the writable volumes that vanish with the Pod.
     pub scratch_volumes: Vec<String>,
@@ -69,10 +70,11 @@ pub struct Plan {
     /// Comes from the client, through a variable of the container.
     #[serde(skip)]
     pub relocation: Relocation,
-    /// The directories in which to record the files that items name. It comes the same way.
+    /// The directories in which to record the files that items name. It comes from the client,
+    /// through a variable of the container.
     #[serde(skip)]
     pub watched: Vec<PathBuf>,
-    /// What to add to the index that an item sees. It comes the same way.
+    /// What to add to the index that an item sees. It also comes through a variable.
     #[serde(skip)]
     pub index_offset: u64,
 }

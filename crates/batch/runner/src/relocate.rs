@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 use piecework_snapshot::relocation::Relocation;
 
-/// Beside the copy, where nothing is collected.
+/// The directory of the Python import hook. It is beside the item's copy, so it is not collected.
 const HOOK_DIRECTORY: &str = ".python";
 
 /// Rewrites `arguments` and `variables`, which have the form `NAME=value`.

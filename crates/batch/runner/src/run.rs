@@ -86,7 +86,8 @@ fn run_plan(
     let mut journal = journal.transpose()?;
     let mut exit = run_items(&mut supervisor, plan, files, message, &mut journal)?;
     if supervisor.is_terminated() && exit.cause.is_own_exit() {
-        // The agent may not know: Slurm signals every process of a job at once.
+        // Tell the agent about the stop. It may not have sent the signal itself, because Slurm
+        // signals every process of a job at once.
         exit.cause = ExitCause::Stopped;
         if exit.message.is_empty() {
             exit.message = message.map(TerminationMessage::take).unwrap_or_default();
@@ -118,7 +119,7 @@ fn run_items(
     ];
     let is_batch = !plan.items.is_empty();
     let oom_kills = OomCounter::open(files);
-    // The shim does this for a single item.
+    // For a single item, the shim detects OOM kills in a shared cgroup.
     let mut shared_oom = (is_batch && oom_kills.is_none()).then(SharedOomCounter::open).flatten();
     let leftover_memory = LeftoverMemory::open(files);
     let mut failures = 0;
@@ -130,7 +131,8 @@ fn run_items(
         if is_batch && !supervisor.can_continue()? {
             return Ok(ItemExit { code: 1, ..summary });
         }
-        // A batch without any result would count as one that cannot start.
+        // Even a draining batch runs one item. Without any result, it would look like a Pod that
+        // cannot start.
         if supervisor.read_control()?.is_draining && position > 0 {
             break;
         }
@@ -165,7 +167,8 @@ fn run_items(
             return Ok(ItemExit { code, ..exit });
         }
         failures += u32::from(!exit.has_succeeded() && !exit.cause.is_cancellation());
-        // Clients see this in the Pod's status, and need not wait for every batch to fail.
+        // A missing program becomes the container's exit reason. Clients see it in the Pod's
+        // status, and need not wait for every batch to fail.
         summary = if exit.cause == ExitCause::ProgramNotFound { exit } else { ItemExit::default() };
         if plan.max_fails == Some(failures)
             || supervisor.is_slice_over()

@@ -57,7 +57,8 @@ impl<'a> ParentSnapshot<'a> {
             if is_result || may_be_result {
                 strays.push(path);
             }
-            // An unpacked archive has old times too.
+            // In a scratch directory, an old modification time does not prove a move, because the
+            // files of an unpacked archive have one too.
             fails_item |= is_result
                 && (path.parent() == self.directory.parent()
                     || !path.parent().is_some_and(is_scratch));

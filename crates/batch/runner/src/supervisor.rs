@@ -113,8 +113,8 @@ impl<'a> Supervisor<'a> {
         control: ControlReader,
         cgroup_members: Option<PathBuf>,
     ) -> io::Result<Self> {
-        // The first copy of an upload is a cost of the Pod. As part of an item's duration, it would
-        // make batches smaller.
+        // Copy the upload before the first item starts. Otherwise the copy would count as part of
+        // that item's duration, and later batches would be made too small.
         work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
         let signals = SignalFd::with_flags(&SigSet::all(), flags)?;
@@ -173,7 +173,8 @@ impl<'a> Supervisor<'a> {
         mut pipes: Option<ItemPipes<'_>>,
     ) -> io::Result<ItemExit> {
         let index = item.map(|item| item.index);
-        // A skipped item needs this too, because the agent finds stored files by position.
+        // Reset even for a skipped item. That advances the request number, which the agent expects
+        // to match the item's position in the batch.
         if std::mem::replace(&mut self.is_directory_used, true) {
             self.work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
         }
@@ -225,7 +226,8 @@ impl<'a> Supervisor<'a> {
             for deadline in [&mut tree.timed_since, &mut tree.stop_leftovers_at] {
                 *deadline = deadline.and_then(|time| time.checked_add(waited));
             }
-            // A wait for room fails only at a stop signal, after which the grace period applies.
+            // The journal reports a full disk only after a stop signal. The item then still gets
+            // its grace period, whereas any other error ends it at once.
             if pipes.error.as_ref().is_some_and(|error| !full_disk::is_out_of_space(error)) {
                 break;
             }
@@ -240,7 +242,8 @@ impl<'a> Supervisor<'a> {
         let moved =
             self.caller_files.as_mut().map(|files| files.find_moved(&self.plan.scratch_volumes));
         let rescue = parents.and_then(|before| before.rescue(&moved.unwrap_or_default()));
-        // Without its shim, the agent takes the item for lost and would not answer.
+        // If the shim has died, the agent considers the item lost and would not answer a request to
+        // store its files.
         let is_orphaned = self.stop_signal == Some(HostProcess::ORPHANED_SIGNAL as i32);
         let uncollected = match &self.work_directory {
             Some(directory) if !is_orphaned => {
@@ -336,7 +339,8 @@ impl<'a> Supervisor<'a> {
         Ok(true)
     }
 
-    /// Learns whether the item has ended because all processes are being signalled, one by one.
+    /// Waits briefly for a stop signal if the item seems to have ended from one. Slurm and systemd
+    /// signal processes one by one, and may reach the item before the runner.
     fn receive_late_stop(&mut self, exit_code: u8) -> io::Result<()> {
         while self.receive_signal()?.is_some() {}
         let is_likely = std::mem::take(&mut self.expects_stop)
@@ -366,7 +370,7 @@ impl<'a> Supervisor<'a> {
         if self.compute_timeout(tree).is_some_and(|time| time <= read_monotonic_clock()) {
             return Some(ExitCause::TimedOut);
         }
-        // The item has already had the container's stop signal, if there was one.
+        // If the container is stopping, the item has already received a stop signal.
         let is_undisturbed = tree.timed_since.is_some() && !self.is_stopping();
         (is_undisturbed && self.is_cancelled(tree.index)).then_some(ExitCause::Cancelled)
     }
@@ -412,7 +416,8 @@ impl<'a> Supervisor<'a> {
                 && self.plan.is_command
                 && list_own_descendants().iter().any(|process| is_sender(process.pid))
             {
-                // As an interruption, this would start the item again without limit.
+                // The item sent this signal itself. Treating it as an interruption would run the
+                // item again and again, without using a retry.
                 continue;
             }
             self.is_terminated |= terminates;

@@ -36,7 +36,8 @@ pub fn release(awaits_client: bool) -> io::Result<()> {
     }
     sys::release_terminal();
     hangups.read_signal()?;
-    // The supervisor would take this for the announcement of a stop, and wait for it.
+    // Discard the SIGCONT that releasing the terminal causes. Slurm sends one before SIGTERM, so
+    // the supervisor would wait for a stop.
     watch(&[Signal::SIGCONT])?.read_signal()?;
     Ok(())
 }

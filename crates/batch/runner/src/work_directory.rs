@@ -52,7 +52,7 @@ impl<'a> WorkDirectory<'a> {
         files: &PassedFiles,
     ) -> io::Result<Self> {
         let parent = plan.directory.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        // A restarted process finds that of its predecessor.
+        // After a restart, the directory exists already.
         let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == geteuid().as_raw();
         if !files.is_in_container() && !parent.symlink_metadata().is_ok_and(is_own) {
             DirBuilder::new().mode(0o700).create(parent).map_err(add_path(parent))?;
@@ -104,7 +104,8 @@ impl<'a> WorkDirectory<'a> {
         std::env::set_current_dir(self.path).map_err(add_path(self.path))
     }
 
-    /// Describes a link whose target this node lacks. A program could take that for an empty set.
+    /// Describes a link whose target this node lacks. A program could mistake that for having no
+    /// input files, and succeed.
     pub fn find_broken_link(&self) -> Option<String> {
         self.relocation.links.iter().find_map(|(link, target)| {
             let error = target.metadata().err()?;
@@ -158,7 +159,8 @@ impl<'a> WorkDirectory<'a> {
         Ok(incidents)
     }
 
-    /// Fails an item whose caller expects a file at an absolute path that it will not reach.
+    /// Fails an item that wrote to a relocated path which no pattern collects. The caller expects
+    /// the file at the original absolute path, where it would never appear.
     fn check_relocated(&self, relocated: &[PathBuf]) -> Option<Incident> {
         let inside = relocated.iter().filter(|path| path.iter().all(|name| name != ".."));
         let path = inside.flat_map(|path| self.list_uncollected(self.path.join(path))).next()?;
@@ -234,7 +236,7 @@ impl<'a> WorkDirectory<'a> {
                 && self.pristine.get(entry.path()).copied().map(summarize)
                     != read_stamp(entry.path()).ok().map(summarize)
         };
-        // Stamps are known only by the paths without links.
+        // Resolve symbolic links, because `pristine` is keyed by real paths.
         let resolved = top.canonicalize().ok().filter(|real| real.starts_with(self.path));
         let entries = WalkDir::new(resolved.unwrap_or(top)).into_iter();
         let candidates = entries
@@ -247,7 +249,7 @@ impl<'a> WorkDirectory<'a> {
     }
 }
 
-/// The contents of a directory do not count.
+/// Compares two stamps. A directory is unchanged if its mode is, whatever happened to its contents.
 fn is_unchanged(old: &Stamp, now: &Stamp) -> bool {
     old == now || (now.mode & libc::S_IFMT == libc::S_IFDIR && old.mode == now.mode)
 }

@@ -54,7 +54,7 @@ pub struct JobRecord {
     /// The UID of the original Job, if this one is a rerun.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rerun_of: Option<String>,
-    /// The place of a rerun in its sweep, without `indexes`.
+    /// How a rerun continues its sweep, without `indexes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sweep: Option<Continuation>,
     /// A command as it was typed.
@@ -93,14 +93,15 @@ pub struct JobRecord {
 }
 
 impl JobRecord {
-    /// Refines `creationTimestamp`, which has whole seconds, unless the Job was recorded late.
+    /// Returns when the Job was recorded, as a more precise `creationTimestamp`. Returns `None` if
+    /// it was recorded too late to serve as one.
     pub fn find_precise_start(&self) -> Option<Timestamp> {
         let created = self.metadata.creation_timestamp;
         // The second can change between creation and recording.
         self.recorded_at.filter(|recorded| recorded.duration_since(created).as_secs() <= 1)
     }
 
-    /// Returns whether the Job's `piecework run` was killed and its last attempts are not archived.
+    /// Returns whether the Job's `piecework run` was killed before it archived its last attempts.
     pub fn is_abandoned(&self) -> bool {
         self.outcome == JobOutcome::Interrupted && self.finished_at.is_none()
     }
@@ -161,7 +162,7 @@ pub struct DroppedData {
     pub outputs: u64,
 }
 
-/// One execution of one work item by one container.
+/// One try at running one work item in one container.
 ///
 /// `pod_uid`, `container`, `restart` and `index` together identify it, so a Pod can report several
 /// items.

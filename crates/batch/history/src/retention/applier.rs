@@ -29,7 +29,7 @@ const RECORD_BYTES: &str = "400 + octet_length(snapshot) + attempt_bytes
 /// The most outputs that one transaction drops. Erasing them takes as much space in the WAL.
 const BATCH_OUTPUTS: usize = 16;
 
-/// What a snapshot of a `piecework run` can have in addition.
+/// The limits that a `piecework run` stores in the JSON of its [`JobSnapshot`].
 #[derive(Deserialize)]
 pub(super) struct OwnLimits {
     #[serde(default)]
@@ -108,8 +108,10 @@ fn measure_candidates(
     Ok((measure_jobs(db, Some(now.as_microsecond().saturating_sub(max_age)), now)?, None))
 }
 
-/// Omits undecodable records, which retention leaves alone. `ended_by`, in Unix microseconds,
-/// selects the sweeps that had ended by then, or that have such a record without items.
+/// Measures the records, except undecodable ones, which retention leaves alone.
+///
+/// With `ended_by`, in Unix microseconds, it measures only the sweeps that may have expired: those
+/// whose runs had all ended by then, and those with a run without items that had.
 fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Result<Vec<JobUsage>> {
     let sql = format!(
         r#"SELECT id, ended, snapshot, CAST({RECORD_BYTES} AS BIGINT),

@@ -74,7 +74,8 @@ impl Archive {
         let disk = self.database.directory.as_deref().map(measure_free_space).transpose()?;
         let free = disk.unwrap_or(u64::MAX);
 
-        // On a full disk, this fails until the release has made room.
+        // On a full disk, storing the lease fails until output has been dropped below, so its error
+        // is returned only afterwards.
         let stored = self.store_lease(job, request, now);
         if !delivered.is_empty() && is_short_of_room(bytes.unsigned_abs(), limit, free) {
             self.release_output(job, &request.reader, &delivered, now).inspect_err(|_| {

@@ -24,14 +24,16 @@ pub(super) struct JobUsage {
     pub(super) number: u32,
     /// Whether it is a rerun that had nothing to run.
     pub(super) is_empty_rerun: bool,
-    /// The older record that must go first, or the results that this one superseded would return.
+    /// The previous record of its sweep. That must be removed first, or the results that this
+    /// record replaced would count again.
     pub(super) predecessor: Option<i64>,
     /// The `piecework run` that wrote the record, and its flags.
     pub(super) run: Option<String>,
     pub(super) limits: RetentionOverrides,
     /// `None` while the Job is active.
     pub(super) ended_at: Option<Timestamp>,
-    /// An existing Job needs its attempts, which hold its items' outcomes and name their files.
+    /// Whether the Job object still exists. Its attempts are then kept, because they hold its
+    /// items' outcomes and name their files.
     pub(super) exists: bool,
     pub(super) ends_with_job: bool,
     pub(super) is_leased: bool,
@@ -89,8 +91,9 @@ impl Retention {
     }
 }
 
-/// Expires records, fits each run that has a size limit into that, and then the archive into its
-/// own. `actual` is the size of all records on disk in bytes, if known.
+/// Plans what each record loses, in three steps: it expires old records, applies the size limits of
+/// single `piecework run`s, and applies the archive's size limit. `actual` is the size of all
+/// records on disk in bytes, if known.
 pub(super) fn plan(jobs: &mut [JobUsage], limits: &Retention, actual: Option<u64>, now: Timestamp) {
     let estimated: u64 = jobs.iter().map(JobUsage::bytes).sum();
     // Partly filled pages can double the size of the data.
@@ -111,7 +114,8 @@ pub(super) fn plan(jobs: &mut [JobUsage], limits: &Retention, actual: Option<u64
     for ((_, max_bytes), jobs) in runs {
         fit(jobs, to_budget(max_bytes));
     }
-    // A run that may exceed the archive's size must not take that space from the others.
+    // A run whose own limit is above the archive's is left out, so that it does not push out the
+    // records of others.
     let shared = jobs
         .iter_mut()
         .filter(|job| !job.is_leased && job.limits.apply(*limits).max_bytes <= limits.max_bytes);
@@ -134,7 +138,8 @@ fn expire_sweep(mut jobs: Vec<&mut JobUsage>, limits: &Retention, now: Timestamp
     let mut predecessor = None;
     for job in jobs {
         job.predecessor = predecessor.replace(job.id);
-        // For the size limit too, results are as recent as their last use.
+        // Every record counts as being as recent as the sweep's last run, also when the size limit
+        // evicts the oldest.
         job.ended_at = end;
         if is_due && exists {
             job.drop_output(u64::MAX);

@@ -152,7 +152,7 @@ fn to_time(day: i64) -> Timestamp {
 }
 
 /// Builds a Job of the sweep "0" that was deleted on `day`, or else is active.
-fn build_execution(number: u32, items: u64, day: Option<i64>) -> JobSnapshot {
+fn build_run(number: u32, items: u64, day: Option<i64>) -> JobSnapshot {
     let outcome = if day.is_some() { JobOutcome::Complete } else { JobOutcome::Active };
     let mut snapshot = job(&number.to_string(), outcome);
     let record = &mut snapshot.record;
@@ -167,7 +167,7 @@ fn build_execution(number: u32, items: u64, day: Option<i64>) -> JobSnapshot {
 fn a_sweep_expires_with_its_newest_job_apart_from_earlier_empty_reruns() {
     let (_directory, archive) = create();
     let write = |number, items, day| {
-        archive.record_job(&build_execution(number, items, day), NOW).unwrap();
+        archive.record_job(&build_run(number, items, day), NOW).unwrap();
     };
     let list_on = |day| {
         archive.maintain(to_time(day)).unwrap();
@@ -189,7 +189,7 @@ fn a_sweep_expires_with_its_newest_job_apart_from_earlier_empty_reruns() {
 fn records_that_end_with_their_jobs_stay_until_the_whole_sweep_is_deleted() {
     let (_directory, archive) = create();
     for (number, day, kept) in [(1, None, 1), (0, Some(0), 2), (1, Some(0), 0)] {
-        let snapshot = JobSnapshot { ends_with_job: true, ..build_execution(number, 1, day) };
+        let snapshot = JobSnapshot { ends_with_job: true, ..build_run(number, 1, day) };
         archive.record_job(&snapshot, NOW).unwrap();
         archive.maintain(NOW).unwrap();
         assert_eq!(list_uids(&archive, &Scope::ALL).len(), kept);

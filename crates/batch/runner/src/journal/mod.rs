@@ -27,8 +27,8 @@ use crate::exit::ItemExit;
 pub const JOURNAL_FILE: &str = "frames";
 /// The offset of the first frame.
 pub const FIRST_FRAME: u64 = 32;
-/// A shorter journal waits for room instead of giving up delivered output: it is not what fills
-/// the disk.
+/// Below this size, output that a consumer has received is not freed on a full disk. Such a small
+/// journal is not the cause of the shortage.
 pub const MIN_CONSUMED_BYTES: u64 = 4 << 20;
 const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 const HEADER_BYTES: usize = 21;
@@ -49,7 +49,8 @@ pub enum Slot {
     Acknowledged,
     /// 1 while the runner waits for room.
     Waiting,
-    /// 1 once a consumer has confirmed all output of the only item.
+    /// 1 once a consumer has confirmed all output of the only item. A consumer is a client that
+    /// streams the output and lets the node free what it has received.
     Delivered,
 }
 
@@ -173,8 +174,8 @@ impl Journal {
         self.0.write_all_at(&value.to_le_bytes(), slot as u64 * 8)
     }
 
-    /// Tells the runner, until this handle is closed, that output is freed as it is delivered. That
-    /// can coincide with the runner's check, so repeat it.
+    /// Tells the runner that a consumer is reading, until this handle is closed. The lock that
+    /// shows this fails while the runner tests for it, so call this repeatedly.
     pub fn announce_consumer(&self) {
         let _ = self.0.try_lock_shared();
     }

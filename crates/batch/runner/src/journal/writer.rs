@@ -19,7 +19,7 @@ use crate::{
     sys::read_clock,
 };
 
-/// The most output of one item that nobody consumes. It is the default size of the whole history.
+/// The most output that the journal holds at once. It is the default size of the whole history.
 pub const MAX_OUTPUT_BYTES: u64 = 10 << 30;
 /// No item starts while a result is unacknowledged after this time, or after this much output.
 const MAX_UNACKNOWLEDGED_TIME: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub struct JournalWriter {
     end: u64,
     /// The value of `end` when the free space was last checked.
     checked: u64,
-    /// Of the current item.
+    /// The checksum of the current item's output.
     checksum: Checksum,
     finished: u64,
     /// The monotonic time and the size of the output of each item that may be unacknowledged.

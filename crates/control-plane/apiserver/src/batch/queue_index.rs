@@ -52,8 +52,9 @@ pub(crate) async fn read(storage: &Storage) -> ApiResult<MutexGuard<'_, QueueInd
     Ok(index)
 }
 
-/// Returns the size of the Pods that a reader decodes. It is unlimited while the index is in use,
-/// so that waiting readers do not take the seats of small requests.
+/// Returns the bytes of the Pods that a reader decodes, as an estimate of its cost for flow
+/// control. While the index is locked it is `usize::MAX`, so that readers queue as expensive
+/// requests and do not crowd out cheap ones.
 pub(crate) fn estimate_bytes(storage: &Storage) -> usize {
     storage.queue.try_lock().map_or(usize::MAX, |index| count_bytes(index.placed.values()))
 }

@@ -37,7 +37,8 @@ pub fn is_interrupted(pod: &Pod) -> bool {
     }
     match condition(pod, INTERRUPTED_CONDITION) {
         Some(decision) => decision.status == "True",
-        // No node has decided: the Pod has none, or has lost it.
+        // No node has written the condition, because the Pod was never scheduled or its node is
+        // lost.
         None => phase(pod) != "Succeeded" && (is_deleted || disruption.is_some()),
     }
 }

@@ -28,7 +28,8 @@ use super::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptPhase {
     Waiting,
-    /// The Pod ended while the container was waiting. The node has made up an exit.
+    /// The Pod ended while the container was waiting. Its status has an exit code that the node has
+    /// made up, because the API requires one.
     NeverRan,
     Running,
     Exited,
@@ -172,7 +173,8 @@ fn read_status(status: &ContainerStatus, base: Attempt) -> impl Iterator<Item = 
         }
         let attempt = Attempt { restart: current.attempt.restart.checked_sub(1)?, ..base };
         let attempt = with_exit(attempt, &exit);
-        // After a made-up exit, the node takes this attempt's log for the current one.
+        // If the container's next attempt never ran, the node still serves this attempt's log as
+        // the current one.
         let is_previous = phase != AttemptPhase::NeverRan;
         Some(PodAttempt { attempt, phase: AttemptPhase::Previous, is_previous })
     });

@@ -129,7 +129,8 @@ impl JobExtensions {
         reader.read(PARAMETERS_ANNOTATION, Parameters::parse);
         reader.require(SWEEP_ANNOTATION, RERUN_OF_ANNOTATION);
         reader.read(SWEEP_ANNOTATION, Continuation::parse);
-        // With these a runner applies the timeout, and only a command's runner accepts changes.
+        // With any of these, the runner applies the timeout, and only a command's runner accepts
+        // changes.
         let timed_by_runner =
             [BATCH_ANNOTATION, files::UPLOAD_ANNOTATION, files::COLLECT_ANNOTATION];
         if timed_by_runner.iter().any(|name| (reader.get)(name).is_some()) {

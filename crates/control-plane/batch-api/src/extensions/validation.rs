@@ -45,7 +45,7 @@ const IMMUTABLE_ANNOTATIONS: &[&str] = &[
     AFTER_SUCCESS_ANNOTATION,
     AFTER_FAILURE_ANNOTATION,
     AFTER_ANY_ANNOTATION,
-    // Permission to change a Job must not be enough to create one.
+    // This annotation creates another Job, which the permission to update one must not allow.
     ON_FAILURE_ANNOTATION,
 ];
 

@@ -75,7 +75,7 @@ fn remove_overridden(copy: &mut Value, exception: &Value) {
             LIMIT_FIELDS.iter().for_each(|field| remove_entries(item, other, field));
         }
     }
-    // An item for claims is invalid without a bound.
+    // A LimitRange entry for PersistentVolumeClaims is invalid without a minimum or maximum.
     let has_bound =
         |item: &Value| !(item["min"]["storage"].is_null() && item["max"]["storage"].is_null());
     items.retain(|item| item["type"] != "PersistentVolumeClaim" || has_bound(item));

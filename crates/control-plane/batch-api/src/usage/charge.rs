@@ -23,7 +23,8 @@ pub fn charge_pod(pod: &Value, now: Timestamp) -> Option<UsageRow> {
         .find(|condition| condition["type"] == "PodScheduled" && condition["status"] == "True")
         .and_then(|condition| parse_time(&condition["lastTransitionTime"]));
     let start = parse_time(&pod["metadata"]["creationTimestamp"]).max(scheduled)?;
-    // The start is rounded down, so a precise end would add half a second to the average Pod.
+    // The start time has whole seconds, so the end is rounded down too. Otherwise the average Pod
+    // would be charged half a second too much.
     let second = Timestamp::from_second(now.as_second()).ok()?;
     let end = second.max(start.checked_add(MIN_DURATION).ok()?.min(now));
     let start = start.max(end.checked_sub(MAX_DURATION).ok()?);
@@ -48,7 +49,8 @@ pub fn charge_pod(pod: &Value, now: Timestamp) -> Option<UsageRow> {
 
 /// Returns what an attempt of `job` has used, or `None` if nothing was measured.
 pub fn charge_attempt(job: &JobRecord, attempt: &Attempt) -> Option<UsageRow> {
-    // A batch's own processes can write its times. The API server has limited those in the future.
+    // A batch's processes can forge the times in its journal, so limit the start. The API server
+    // has already limited times in the future.
     let created = attempt.created_at.max(job.metadata.creation_timestamp);
     let earliest = created.max(attempt.finished_at.checked_sub(MAX_DURATION).ok()?);
     let start = attempt.started_at?.max(earliest);

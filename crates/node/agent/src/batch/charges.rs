@@ -80,7 +80,8 @@ fn list_entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> 
     fs::read_dir(directory).into_iter().flatten().flatten()
 }
 
-/// Notes that a member's Pod is about to write, also to `claims`. Blocks briefly.
+/// Notes that a member's Pod is about to write to the disk, and that it uses `claims`. Blocks
+/// briefly.
 ///
 /// # Errors
 ///
@@ -103,8 +104,8 @@ pub fn record_start(context: &Context, pod: &Pod, claims: &[&Path]) -> io::Resul
     Ok(())
 }
 
-/// Notes that the history has a command's output, so that a member's logs are only a cache.
-/// Blocks briefly.
+/// Notes that the history has a command's output, so that its logs may be removed when the member
+/// is short of space. Blocks briefly.
 pub fn release_logs(context: &Context, pod: &Pod) {
     if spec::belongs_to_member(pod) && !context.history.is_disabled() {
         // After a failure, the logs stay and are charged.

@@ -109,7 +109,8 @@ pub async fn prepare(
     plan.awaits_records = find_command_container(inputs.pod) == Some(&spec.name);
     plan.has_journal = plan.awaits_records || assignment.is_some();
     if plan.has_journal && inputs.attempt > 0 {
-        // The results became final at the first exit. Without a command, the runner says so.
+        // The journal belongs to the container's first attempt, so a restart must not run items.
+        // Without a command, the runner exits with an error that says so.
         spec.args.clear();
     }
     if plan.awaits_records {
@@ -174,7 +175,7 @@ async fn add_cache(
         Some(_) => source.display().to_string(),
         None => CACHE_DIRECTORY.into(),
     };
-    // A --mount can replace it.
+    // The user's own --mount at this path takes precedence.
     if spec.host.is_none() && spec.mounts.iter().all(|mount| mount.target != path) {
         let target = path.clone();
         spec.mounts.push(Mount { source, target, owner: MountOwner::Pod, ..Mount::default() });
@@ -332,7 +333,8 @@ fn build_plan(inputs: &ContainerInputs<'_>, spec: &ContainerSpec) -> Plan {
     }
 }
 
-/// Leaves out those that contain a mount from the host, whose files the runner must not touch.
+/// Lists the writable volumes that vanish with the Pod. One that contains a mount from the host is
+/// left out, because the runner must not touch the host's files.
 fn list_scratch_volumes(spec: &ContainerSpec) -> Vec<String> {
     let (private, shared): (Vec<_>, Vec<_>) =
         spec.mounts.iter().partition(|mount| mount.pod_private);
@@ -351,7 +353,8 @@ fn add_items(
     spec: &mut ContainerSpec,
 ) -> Result<(), ConfigError> {
     let ContainerInputs { pod, image, sources, facts, links, .. } = *inputs;
-    // The Pod's spec was written before its UID was chosen, so it cannot contain this text.
+    // The Pod's spec was written before its UID was chosen, so no argument or variable can contain
+    // this prefix by accident.
     let reference_prefix = format!("batch-item-{}-", spec.sandbox);
     let mut container = inputs.container.clone();
     let placeholders =
@@ -372,7 +375,8 @@ fn add_items(
     Ok(())
 }
 
-/// Sets the variables that depend on the item to references, and returns what those stand for.
+/// Replaces each variable that depends on the item with a reference, which the runner fills in.
+/// Returns the placeholders in the order of the references' numbers.
 fn insert_references(
     container: &mut Container,
     prefix: &str,
@@ -395,7 +399,9 @@ fn insert_references(
     used
 }
 
-/// The originals are emptied instead of removed, or a CRI runtime would take them from the image.
+/// Passes variables such as `LD_PRELOAD` under another name, so that they affect the items and not
+/// the runner. The originals are emptied instead of removed, or a CRI runtime would take them from
+/// the image.
 fn withhold_loader_variables(mut variables: Vec<(String, String)>) -> Vec<(String, String)> {
     let withheld: Vec<_> = variables
         .iter_mut()
@@ -423,7 +429,7 @@ pub(crate) fn create_files(directory: &Path, plan: &Plan) -> io::Result<()> {
     };
     let mut journal = create(JOURNAL_FILE, 0o666)?;
     if journal.metadata()?.len() == 0 {
-        // The slots must be writable on a full disk.
+        // Allocate the journal's header now, so that it can be updated on a full disk.
         journal.write_all(&[0; FIRST_FRAME as usize])?;
     }
     if plan.items.is_empty() {

@@ -34,7 +34,7 @@ pub struct RunawayChecks {
 #[derive(PartialEq)]
 enum Outcome {
     NoMembers,
-    Settled,
+    NoEviction,
     Evicting,
 }
 
@@ -92,7 +92,7 @@ async fn check(context: &Context) -> Outcome {
     let _running = context.runaway_checks.running.lock().await;
     enforce(context).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to measure the Pods of members; will retry");
-        Outcome::Settled
+        Outcome::NoEviction
     })
 }
 
@@ -118,7 +118,7 @@ async fn enforce(context: &Context) -> Result<Outcome, Error> {
 
     let memory_limit_bytes = Some(spare.total_limit);
     set_limits(context, None, Resources { memory_limit_bytes, ..Resources::default() }).await;
-    let mut outcome = Outcome::Settled;
+    let mut outcome = Outcome::NoEviction;
     for (member, group) in groups.iter().filter(|(member, _)| member.is_some()) {
         let is_evicted = spare.free < 0
             && greediest == Some(member)

@@ -52,8 +52,9 @@ fn shows_better_device(retry: &LastRetry, other: &Pod, failed: &[String], now: T
         !has_terminated(other) || (phase(other) == "Succeeded" && retry.waits_for_other_jobs(now));
     is_promising
         && retry.is_sibling(other)
-        && FailedPlacement::from_pod(other)
-            .is_some_and(|place| place.devices.iter().any(|device| !failed.contains(device)))
+        && FailedPlacement::from_pod(other).is_some_and(|placement| {
+            placement.devices.iter().any(|device| !failed.contains(device))
+        })
 }
 
 #[cfg(test)]

@@ -103,7 +103,7 @@ pub(crate) async fn confine_pod(review: &AdmissionReview<'_>, pod: &mut Value) -
     let Some(account) = annotate(review, pod).await? else { return Ok(()) };
     team::confine(&mut pod["spec"], &account);
     team::raise_requests(&mut pod["spec"]);
-    // Validation would blame `hostUsers`, which the author did not write.
+    // Reject the Pod here. Otherwise validation would blame `hostUsers`, which `confine` has added.
     reject_any(review, &account, &team::check_confinement(pod, &account))
 }
 
@@ -121,7 +121,7 @@ pub(crate) async fn check_pod(review: &AdmissionReview<'_>, pod: &Value) -> ApiR
     let mut violations = find_forged_owners(review, pod).await?;
     if review.changes(pod, "/spec") || review.changes(pod, "/metadata/annotations") {
         violations.extend(check_fields(review, pod, &account));
-        // The scheduler has set `nodeName`.
+        // Only new violations count. A scheduled Pod has a `nodeName`, which a member may not set.
         let existing = review.old.map(|old| check_fields(review, old, &account));
         let existing = existing.unwrap_or_default();
         violations.retain(|violation| !existing.contains(violation));

@@ -64,7 +64,7 @@ pub(crate) async fn record(
         [(CANCELLED_BY_ANNOTATION, cancels), (ITEMS_CANCELLED_BY_ANNOTATION, cancels_items)]
     {
         let mut users: Vec<&str> = read(old, key).iter().flat_map(|all| all.split(", ")).collect();
-        // The only user of a server does not need to be told their name.
+        // Outside a team, submitters who cancel their own Job are not recorded.
         if is_new
             && !users.contains(&user)
             && (find_submitter(old) != Some(user) || find_account(review).await?.is_some())

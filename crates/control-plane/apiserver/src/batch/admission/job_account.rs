@@ -1,4 +1,4 @@
-//! Records the account whose rights a Job has, and keeps its reruns to it (spec/team.md).
+//! Records the account that a Job runs as, and refuses a rerun under another one (spec/team.md).
 //!
 //! A rerun arrives with the account and the submitter of the earlier Job.
 

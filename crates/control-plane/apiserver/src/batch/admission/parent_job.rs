@@ -32,7 +32,7 @@ pub(crate) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) {
             break;
         }
         let owner = lookup::find(&review.admission.storage, kind, review.namespace, name).await;
-        // The labels are not worth refusing the Pod.
+        // A failed lookup only omits the labels, which are not worth refusing the Pod for.
         let owner = owner.ok().flatten();
         let Some(owner) = owner.filter(|owner| meta::uid(&owner.object) == uid) else { break };
         if is_job {

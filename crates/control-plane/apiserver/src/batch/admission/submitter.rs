@@ -50,7 +50,8 @@ pub(crate) fn preserve(kind: &Kind, new: &mut Value, old: &Value) {
 /// Returns the submitter of the object on whose behalf the requester acts.
 async fn inherit(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<Option<String>> {
     let requester = review.requester;
-    // Otherwise one rerun would make another user's command pass for the administrator's own.
+    // An administrator's rerun keeps its submitter. Otherwise another user's command would from
+    // then on look like the administrator's own.
     if is_superuser(requester)
         && object["metadata"]["annotations"][RERUN_OF_ANNOTATION].is_string()
         && let Some(earlier) = find_submitter(object)

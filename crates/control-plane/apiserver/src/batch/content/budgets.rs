@@ -183,8 +183,8 @@ impl Content {
     }
 }
 
-/// Returns what a member's budget leaves for their content. What a node sends is leaving its Pods,
-/// so those do not count then.
+/// Returns how much of a member's budget is left for files and images. For an upload from a node,
+/// the storage of Pods is not counted, because the files are moving out of it.
 pub(super) fn compute_allowance(member: &MemberStorage, is_from_node: bool) -> Allowance {
     let member = member.select_budget(None);
     let used =

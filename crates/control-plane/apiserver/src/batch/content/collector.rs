@@ -20,18 +20,21 @@ use crate::{batch::history::HistoryMode, error::ApiResult, storage::keys};
 const COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Lets interrupted uploads resume after the server was stopped.
 const FIRST_COLLECTION_DELAY: Duration = Duration::from_secs(10 * 60);
-/// The first pause between the passes of a release. It doubles after [`RELEASE_PASSES_PER_STEP`].
+/// The first pause between the passes of [`Content::release`]. It doubles after every
+/// [`RELEASE_PASSES_PER_STEP`] passes.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 const RELEASE_PASSES_PER_STEP: u32 = 4;
 const RELEASE_PASSES: u32 = 32;
 const PAGE_OBJECTS: usize = 500;
-/// An empty object whose age tells runs when the last of them collected garbage.
+/// An empty object whose modification time shows when a `piecework run` last collected garbage.
 const STAMP: &str = "collected";
 /// Starts the name of the object that lists the digests in a temporary server's objects.
 const REFERENCES_PREFIX: &str = "references.";
-/// Far less than the time for which admission protects an upload.
+/// How often a temporary server publishes its references. This must be far shorter than the time
+/// for which admission protects an upload.
 const REFERENCES_INTERVAL: Duration = Duration::from_secs(60);
-/// An older list belongs to a run that was killed and never recovered, not to a suspended one.
+/// A list of references is removed at this age. A run may be suspended for days, but after this
+/// long it is assumed to have been killed.
 const REFERENCES_MAX_AGE: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 impl Content {
@@ -64,8 +67,8 @@ impl Content {
         }
     }
 
-    /// Tells the other collectors of the data directory, which cannot read this temporary server's
-    /// objects, what they refer to.
+    /// Writes down the digests that this temporary server's objects refer to. Other processes
+    /// collect garbage in the same data directory, and cannot read those objects.
     pub(crate) async fn publish_references(&self) -> ApiResult<()> {
         if self.own.list_children().await?.is_empty() {
             return Ok(());
@@ -107,7 +110,7 @@ impl Content {
         if let Some(namespace) = namespace {
             self.reports.invalidate(namespace);
         }
-        // Only then does this process see every upload.
+        // Freeing content early is safe only if this process sees every upload.
         if self.options.mode == HistoryMode::Server && !self.is_remote() {
             let now = self.storage.now();
             for directory in self.own.list_children().await.unwrap_or_default() {
@@ -195,7 +198,8 @@ impl Content {
         Ok(uid.is_some() && find_namespace_uid(&self.storage, namespace).await?.as_deref() != uid)
     }
 
-    /// `deleted_at` makes it a [release](Repository::start_release).
+    /// Collects the garbage of one repository. With `deleted_at`, the usual grace period is
+    /// skipped; see [`Repository::start_release`].
     async fn collect_repository(
         &self,
         directory: &str,
@@ -215,7 +219,8 @@ impl Content {
             None => repository.start_collection(self.storage.now()).await?,
         };
         let Some(mut collection) = collection else { return Ok(()) };
-        // In this order, because a Job is recorded before it is removed.
+        // Objects are read before records. A Job is recorded before it is removed, so one that is
+        // removed in between is not missed.
         if !is_removed {
             let scope = (namespace != SHARED_NAMESPACE).then_some(namespace);
             self.visit_objects(scope, &mut |text| collection.mark(text)).await?;
@@ -240,7 +245,8 @@ impl Content {
             // Includes the kinds that this server cannot serve.
             .chain([keys::CUSTOM_PREFIX.to_owned()])
             .collect();
-        // At one revision, because references pass from owners to the objects that they create.
+        // All kinds are read at one revision. Otherwise a reference could be missed as it moves
+        // from an owner to an object that the owner creates.
         let store = &self.storage.store;
         let mut revision = None;
         for prefix in prefixes {

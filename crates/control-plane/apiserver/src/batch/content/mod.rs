@@ -93,7 +93,8 @@ impl Content {
         Ok(())
     }
 
-    /// Returns the content of a namespace, with that of all the records that `caller` sees in it.
+    /// Returns the repository of a namespace. For an administrator, it also reads the content that
+    /// other servers of this data directory have stored for that namespace.
     pub(crate) async fn resolve(
         self: &Arc<Self>,
         caller: &Identity,
@@ -180,7 +181,7 @@ impl From<Error> for ApiError {
             Error::Invalid(_) => (400, "BadRequest"),
             Error::Full(_) => (507, "InsufficientStorage"),
             Error::Unsupported => (404, "NotFound"),
-            // A bucket refuses the server, not the user.
+            // If a bucket refuses, the server's credentials are at fault, not the user's.
             Error::Refused(_) | Error::Unavailable(_) | Error::Io(_) => (503, "ServiceUnavailable"),
         };
         Status::failure(code, reason, error.to_string()).into()

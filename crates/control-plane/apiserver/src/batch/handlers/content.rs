@@ -1,6 +1,7 @@
 //! Serves `blobs` and `tags` from the content store (spec/content.md).
 //!
-//! Requests count as streams, so a slow client or bucket holds no seat that others wait for.
+//! Flow control counts these requests as streams, so a slow client or bucket does not use up the
+//! limit on concurrent requests.
 
 use std::io;
 
@@ -61,7 +62,7 @@ pub(crate) async fn route(
             let (bytes, _reservation) = exchange.throttle.buffer_body(body).await?;
             let TagRequest { name, root } = parse(&bytes)?;
             let tag = Tag { name, root, created: exchange.state.storage.now() };
-            // Also without a bucket, because the content may move to one.
+            // The filter is kept even without a bucket, because the content may later move to one.
             Box::pin(tag_filter::insert(exchange, namespace, &Tag::compute_id(&tag.name))).await?;
             repository.set_tag(&tag).await?;
             build_json(StatusCode::CREATED, &tag)
@@ -97,8 +98,8 @@ pub(crate) async fn route(
     Ok(hold_during_response(permit, response))
 }
 
-/// Holds a root for a Job, or returns a missing blob. A collection can remove any of them while
-/// their upload pauses.
+/// Protects a snapshot from garbage collection on behalf of a Job. If one of its blobs is missing,
+/// returns that instead: a collection can remove blobs while their upload pauses.
 async fn hold_root(
     repository: &Repository,
     job_uid: &str,

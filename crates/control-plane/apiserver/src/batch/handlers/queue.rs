@@ -1,4 +1,7 @@
-//! Serves the queue to users who may not read the objects behind it (spec/scheduling.md).
+//! Serves a summary of waiting and running Jobs (spec/scheduling.md).
+//!
+//! It is computed here because members may not read each other's Jobs and Pods. Messages that could
+//! quote those objects are redacted.
 //!
 //! The request's selectors are never evaluated, because they would reveal labels and fields.
 

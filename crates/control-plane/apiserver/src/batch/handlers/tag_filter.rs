@@ -1,4 +1,5 @@
-//! Tells which tags cannot exist, so that a bucket's outage stops only the Pods of imported images.
+//! Remembers which image tags a namespace may have, so that an outage of the bucket stops only the
+//! Pods that might use an imported image.
 //!
 //! A tag's ID is added to an annotation of its Namespace before the tag is written, and is never
 //! removed. All servers therefore agree, also after a restart.
@@ -24,10 +25,11 @@ const ANNOTATION: &str = "piecework.dev/tag-filter";
 const DIGITS: usize = 3;
 /// How long to wait for the bucket if the tag may exist.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for it otherwise. It has more tags than a filter that came from a backup.
+/// How long to wait for the bucket if the filter lacks the tag. It is still asked, because a filter
+/// that was restored from a backup can be outdated.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reads a tag. Fails only if the bucket does and the tag may exist.
+/// Reads a tag. An unreadable bucket is an error only if the filter says that the tag may exist.
 pub(crate) async fn find_tag(
     exchange: &Exchange<'_>,
     repository: &Repository,

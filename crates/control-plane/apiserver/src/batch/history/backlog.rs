@@ -149,8 +149,8 @@ impl Backlog {
 }
 
 impl History {
-    /// Writes `recording` to the archive. It goes to the backlog if that fails, or if its Job is
-    /// still there.
+    /// Writes `recording` to the archive. It goes to the backlog if the write fails, or if its Job
+    /// is itself waiting in the backlog.
     pub(super) async fn record_or_defer(&self, recording: Recording) -> ApiResult<()> {
         let origin = self.resolve_origin(recording.namespace()).await;
         if is_transient(&origin) {

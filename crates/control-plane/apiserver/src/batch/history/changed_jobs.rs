@@ -1,7 +1,8 @@
 //! Tracks the Jobs whose entry in a list of records may be outdated.
 //!
-//! Most changes to a Job are recorded by a hook or do not show in a list. They are ruled out in the
-//! background, so a list has to record only the rest, however many Jobs wait.
+//! Most changes to a Job are already recorded by a hook, or do not affect a list. A background task
+//! forgets those. A list request then has to record only the remaining Jobs first, however many
+//! Jobs exist.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -60,7 +61,8 @@ impl History {
         if self.record_changed_jobs().await? { Ok(()) } else { self.catch_up().await }
     }
 
-    /// Returns false if it is unknown which records are outdated.
+    /// Records the changed Jobs. Returns false if changes may have been missed, in which case the
+    /// caller must record all Jobs.
     async fn record_changed_jobs(&self) -> ApiResult<bool> {
         // With a shared store, this waits for the writes of other servers.
         self.storage.store.revision().await?;
@@ -70,7 +72,7 @@ impl History {
         }
         self.interrupt_abandoned_runs().await;
         let all = Vec::from_iter(state.changed.jobs.values().cloned());
-        self.rule_out(&mut state.changed, all).await?;
+        self.forget_current(&mut state.changed, all).await?;
         let notices = self.read_notices().await?;
         if state.failures != self.executor.failures.get() || state.notices != notices {
             return Ok(false);
@@ -88,7 +90,8 @@ impl History {
         Ok(true)
     }
 
-    /// Runs one background pass. It writes nothing, because running Jobs change all the time.
+    /// Forgets the changed Jobs whose records are current. It records nothing itself, because
+    /// running Jobs change all the time.
     pub(super) async fn review_changed_jobs(self: Arc<Self>) {
         let mut state = self.caught_up.lock().await;
         state.changed.collect();
@@ -100,11 +103,11 @@ impl History {
                 due.push(job.clone());
             }
         }
-        let _ = self.rule_out(&mut state.changed, due).await;
+        let _ = self.forget_current(&mut state.changed, due).await;
     }
 
-    /// Removes those of `jobs` from `changed` that a list need not record.
-    async fn rule_out(
+    /// Removes from `changed` each of `jobs` whose record is current.
+    async fn forget_current(
         &self,
         changed: &mut ChangedJobs,
         mut jobs: Vec<ChangedJob>,

@@ -67,11 +67,13 @@ pub(crate) struct ArchiveExecutor {
     clock: Clock,
     pools: [Arc<Semaphore>; POOL_THREADS.len()],
     recordings: Arc<Semaphore>,
-    /// Recordings that timed out and are still running. While there are any, no write waits.
+    /// The number of recordings that timed out and are still running. While there are any, writes
+    /// to the store do not wait for their recordings.
     overdue: AtomicUsize,
     /// Running recordings that their write did not wait for, including the overdue ones.
     unawaited: AtomicUsize,
-    /// Whether a recording was given up, and the archive does not say so yet.
+    /// Whether a recording was dropped, and [`Self::save_loss`] has not noted that in the archive
+    /// yet.
     has_unsaved_loss: AtomicBool,
     failure_log: Mutex<FailureLog>,
 }
@@ -153,7 +155,8 @@ impl ArchiveExecutor {
         });
     }
 
-    /// Returns whether a write to the store has gone ahead of a recording that is still running.
+    /// Returns whether the archive may lack a completed write to the store, because the recording
+    /// of that write is still running.
     pub(crate) fn is_behind(&self) -> bool {
         self.unawaited.load(Ordering::SeqCst) > 0
     }

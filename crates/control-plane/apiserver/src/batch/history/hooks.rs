@@ -112,7 +112,8 @@ impl History {
                     history.record_or_defer(Recording::Job(object)).await?;
                     history.executor.run(Pool::Maintenance, |archive| archive.sync()).await
                 }
-                // A later state may not show that the Job finished before its deletion began.
+                // Retry with this version of the Job. In a later one, it may be impossible to tell
+                // that the Job finished before its deletion began.
                 HistoryRole::Job if jobs::find_outcome(&object).1.is_some() => {
                     history.record_or_defer(Recording::Job(object)).await
                 }

@@ -1,4 +1,7 @@
-//! Keeps a node that returns from changing outcomes that its Job has settled without it.
+//! Handles reports from a node that comes back after its Pods were declared failed.
+//!
+//! The Job has counted those Pods and may have run their items again, so a late report must not
+//! change any outcome.
 
 use piecework_batch_api::history::{AttemptEntry, ContainerRole, JobOutcome, NODE_LOST_REASON};
 use piecework_history::{Archive, Error};
@@ -13,8 +16,8 @@ use super::{
 use crate::error::ApiResult;
 
 impl History {
-    /// Gives the attempts that ended after the loss of their node the outcome of that loss. They
-    /// keep their exit codes and output. All `entries` are of `pod`, which is `None` if removed.
+    /// Rewrites late attempts to agree with what the Job has already counted. They keep their exit
+    /// codes and output. All `entries` belong to `pod`, which is `None` if it was removed.
     pub(crate) async fn overrule_late_reports(
         &self,
         job_uid: &str,
@@ -39,14 +42,16 @@ impl History {
             _ => return Ok(()),
         };
         lost.retain(|attempt| attempt.reason == NODE_LOST_REASON);
-        // The controller reads the records of a failed Pod once, and gives the other items away.
+        // The Job controller reads the attempts of a failed Pod only once, and assigns the items
+        // without a result to other Pods. A success that arrives later must not count.
         let summary = self.get_summary(job_uid).await;
         let is_reassigned = !has_code(&summary, 404) && {
             let record = summary?.record;
             record.succeeds_once && record.outcome != JobOutcome::Interrupted
         };
         for AttemptEntry { attempt, .. } in entries {
-            // The items of a batch run in ascending order.
+            // A batch runs its items in ascending order, so this matches the item that was running
+            // when the node was lost, and all later ones.
             let loss = lost.iter().find(|loss| {
                 (&loss.pod_uid, &loss.container) == (&attempt.pod_uid, &attempt.container)
                     && (loss.restart, loss.index) <= (attempt.restart, attempt.index)
@@ -57,7 +62,8 @@ impl History {
                 attempt.reason = NODE_LOST_REASON.to_owned();
             } else if is_reassigned && attempt.container_role == ContainerRole::Main {
                 attempt.mark_superseded();
-                // A failure from a journal would have been reported before its status.
+                // Only attempts from a journal have a checksum. They are reported before the Pod's
+                // status shows them, so the Job has not counted this failure.
                 if attempt.failed && attempt.checksum.is_some() {
                     attempt.mark_interrupted();
                 }

@@ -37,7 +37,8 @@ use crate::{
     storage::{Storage, lookup},
 };
 
-/// How many changes a watch of items can miss before it reads its Job regardless.
+/// How many notifications are buffered for a watch of items. One that falls further behind reads
+/// its Job again, whether or not that has changed.
 const ITEM_CHANGE_BACKLOG: usize = 1024;
 
 /// The role of a server among the processes that share an archive.
@@ -58,9 +59,10 @@ struct CatchUpState {
     revision: Revision,
     /// The number of failed archive calls.
     failures: u64,
-    /// These change when the archive discards damaged data, which need not fail any call.
+    /// The archive's warnings about lost data. They change when it discards damaged data, which can
+    /// happen without any call failing.
     notices: [Option<String>; 2],
-    /// The later changes that a list may still lack.
+    /// The Jobs that have changed since `revision`, and whose records may be outdated.
     changed: ChangedJobs,
 }
 
@@ -68,7 +70,8 @@ struct CatchUpState {
 pub(crate) struct History {
     pub(crate) executor: Arc<ArchiveExecutor>,
     pub(crate) backlog: Backlog,
-    /// Shared by reports, from the check of their Pod until they are stored.
+    /// Each report holds a read lock from the check of its Pod until it is stored. Taking the write
+    /// lock therefore waits for all reports in progress.
     pub(crate) reports: RwLock<()>,
     /// The UIDs of Jobs whose items may have changed.
     pub(crate) item_changes: broadcast::Sender<String>,
@@ -129,7 +132,7 @@ impl History {
 
     /// Wakes the watches of a Job's items.
     pub(crate) fn announce_change(&self, job_uid: &str) {
-        // It is no error that there are none.
+        // Sending fails only if nobody is watching.
         let _ = self.item_changes.send(job_uid.to_owned());
     }
 

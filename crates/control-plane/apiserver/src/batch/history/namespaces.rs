@@ -1,7 +1,8 @@
 //! Erases the records of removed namespaces.
 //!
-//! An erasure that does not finish at once is noted under a store key that the API does not serve.
-//! The absence of a namespace is not enough, because the store may have been replaced or restored.
+//! An erasure that does not finish at once is noted under a store key that the API does not serve,
+//! and is retried. A missing namespace alone never causes an erasure, because the store may have
+//! been replaced or restored from a backup.
 
 use std::sync::Arc;
 

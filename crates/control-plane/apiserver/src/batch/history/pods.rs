@@ -115,8 +115,8 @@ impl History {
         Ok(job.filter(|job| meta::uid(job) == owner.uid))
     }
 
-    /// Completes a reported attempt that the deletion of `pod` stopped or kept from starting. The
-    /// report of a process that ended by itself is never changed.
+    /// Decides whether a reported attempt has failed, if the deletion of `pod` stopped it or kept
+    /// it from starting. The report of a process that ended by itself is never changed.
     pub(crate) async fn classify_report(
         &self,
         pod: &Value,
@@ -130,7 +130,7 @@ impl History {
             && pod["metadata"]["annotations"][COMMAND_ANNOTATION] != "true"
             && let Some(job) = self.find_job_of(pod).await?
         {
-            attempt.failed = stopped::is_needed(&job, pod);
+            attempt.failed = stopped::counts_as_failure(&job, pod);
         }
         Ok(())
     }
@@ -161,13 +161,15 @@ impl History {
         .await
     }
 
-    /// Corrects what a node cannot be trusted with.
+    /// Limits a reported attempt's times to the near future, and keeps the attempts of child Pods
+    /// from counting as results.
     pub(crate) fn normalize(&self, attempt: &mut Attempt) {
-        // Every hour of an attempt becomes a permanent row of the usage ledger.
+        // Every hour of an attempt becomes a permanent row of the usage ledger, so a wrong clock
+        // could fill it.
         let latest = self.storage.now() + MAX_CLOCK_SKEW;
         attempt.started_at = attempt.started_at.map(|time| time.min(latest));
         attempt.finished_at = attempt.finished_at.min(latest);
-        // Nodes classify the exit of a child like any other.
+        // A node reports a child's error as a failure, but it is no failure of the Job.
         if attempt.container_role == ContainerRole::Child {
             attempt.mark_child();
         }

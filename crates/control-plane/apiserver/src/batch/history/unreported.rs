@@ -20,7 +20,7 @@ use crate::error::ApiResult;
 /// The reason of an attempt that ended for no other known reason than the deletion of its Pod.
 const DELETED: &str = "PodDeleted";
 
-/// The occasion on which attempts are derived.
+/// The change to a Pod that causes its attempts to be derived.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PodEvent {
     /// The node may still report, so only an attempt that could not start is derived.
@@ -83,7 +83,8 @@ fn split_batch(pod: &Pod, container: Attempt) -> Vec<Attempt> {
     };
     items.build_attempts(|state| match state {
         ItemState::Succeeded => Some(finish(Some(0), "Completed")),
-        // Only the progress can show that an item has succeeded.
+        // An item succeeded only if the batch's progress says so. The container's exit code 0 is
+        // not enough.
         ItemState::Current if !container.has_succeeded() => Some(container.clone()),
         ItemState::Current | ItemState::Failed => Some(finish(None, "Error")),
     })
@@ -98,10 +99,10 @@ fn classify_unstarted(
 ) -> Attempt {
     let is_lost = found.phase == AttemptPhase::Waiting && was_abandoned(pod);
     let mut attempt = found.resolve_reason(pod);
-    // The controller untracks a surplus Pod before it deletes it.
+    // When the Job controller has too many Pods, it removes a Pod's finalizer before deleting it.
     let is_surplus = node(pod).is_none() && !stopped::is_tracked(stored);
-    let is_needed = !is_surplus && job.is_some_and(|job| stopped::is_needed(job, stored));
-    attempt.failed = !is_interrupted(pod) && (has_reason(pod) || is_needed);
+    let is_counted = !is_surplus && job.is_some_and(|job| stopped::counts_as_failure(job, stored));
+    attempt.failed = !is_interrupted(pod) && (has_reason(pod) || is_counted);
     attempt.interrupted = !attempt.failed;
     if is_lost {
         attempt.reason = NODE_LOST_REASON.to_owned();
@@ -109,7 +110,8 @@ fn classify_unstarted(
     attempt
 }
 
-/// Given a container that has not terminated, returns whether the Pod was failed without its node.
+/// Returns whether the control plane failed the Pod because its node was lost. Call it only for a
+/// Pod with a container that has not terminated.
 fn was_abandoned(pod: &Pod) -> bool {
     let is_removed =
         pod.metadata.deletion_timestamp.is_some() || condition(pod, "DisruptionTarget").is_some();
@@ -124,7 +126,8 @@ fn classify_run(found: PodAttempt, pod: &Pod, stored: &Value, job: Option<&Value
     } else if is_command(&pod.metadata) {
         found.attempt.interrupted
     } else {
-        // Other Pods have only times, in whole seconds. A tie must not invent a success.
+        // For a manifest, only the times show whether the exit came before the deletion. If they
+        // fall in the same second, assume a stop, so that no false success is recorded.
         stopped::was_deleting_at(stored, finished_at)
     };
     if found.phase == AttemptPhase::Previous || (exit_code == Some(0) && !was_stopped) {
@@ -156,14 +159,14 @@ mod tests {
 
     use super::*;
 
-    fn summarize(mut status: Value, event: PodEvent, is_needed: bool) -> Vec<String> {
+    fn summarize(mut status: Value, event: PodEvent, is_counted: bool) -> Vec<String> {
         status["name"] = json!("main");
         let pod = json!({
             "spec": {"nodeName": "a", "containers": [{"name": "main"}]},
             "status": {"containerStatuses": [status]},
         });
         let attempts =
-            derive(&pod, event, is_needed.then_some(&json!({})), Timestamp::UNIX_EPOCH).unwrap();
+            derive(&pod, event, is_counted.then_some(&json!({})), Timestamp::UNIX_EPOCH).unwrap();
         attempts
             .iter()
             .map(|run| format!("{} {} {}", run.restart, run.reason, run.failed))

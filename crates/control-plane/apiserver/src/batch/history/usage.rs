@@ -19,7 +19,8 @@ use crate::{error::ApiResult, strategy::HistoryRole};
 const PREFIX: &str = "/usage-charges/single/";
 /// The space that pending charges may take in the store, in bytes.
 const MAX_PENDING_BYTES: usize = 16 << 20;
-/// The archive must remember at least this many Pods, because a crash repeats the batch.
+/// After a crash the same batch is sent again, so the archive must remember at least this many Pods
+/// to recognize the duplicates.
 const CHARGES_PER_BATCH: usize = 1000;
 /// etcd limits the operations in a transaction.
 const DELETES_PER_TRANSACTION: usize = 100;
@@ -42,7 +43,8 @@ impl History {
         {
             return None;
         }
-        // Reports have counted the Pod until now, unless it finished while this server was down.
+        // Usage reports have counted the Pod as running until now, so the charge ends now too. The
+        // exception is a Pod that finished while this server was down.
         let pod = new.unwrap_or(old);
         let finish = find_finish(pod).filter(|time| time.as_second() < self.started_at.as_second());
         let charge = build_charge(pod, finish.unwrap_or(self.storage.now()))?;
@@ -103,7 +105,8 @@ impl History {
     ) -> ApiResult<UsageReport> {
         let now = self.storage.now();
         let mut running = Vec::<PodCharge>::new();
-        // In this order, a Pod that ends meanwhile is not missed. The archive drops the duplicate.
+        // Running Pods are read before the pending charges, so that a Pod that ends in between is
+        // not missed. The archive drops the duplicate.
         self.visit_pods(HOLDING, |pod| running.extend(build_charge(&pod, now))).await?;
         // A full disk must not prevent reading. The executor has a warning for the reader.
         let _ = self.archive_charges().await;
@@ -120,7 +123,7 @@ impl History {
         self.visit_pods(HOLDING, |pod| pods.push(pod)).await?;
         for pod in pods {
             let created = parse_time(&pod["metadata"]["creationTimestamp"]).unwrap_or_default();
-            // An older Pod is that of a killed run, which may have ended days ago.
+            // A Pod that is older than this server was left by a killed run, possibly days ago.
             let end = if created.as_second() < self.started_at.as_second() {
                 self.find_last_exit(&pod).await
             } else {
@@ -148,7 +151,7 @@ impl History {
         let write = move |archive: &Archive| archive.charge_pods(is_local, &charges);
         self.executor.run(Pool::Write, write).await?;
         if self.mode == HistoryMode::Server {
-            // Their deletion from the store will be durable.
+            // The caller durably deletes the charges from the store, so they must be synced first.
             self.executor.run(Pool::Maintenance, Archive::sync).await?;
         }
         Ok(())

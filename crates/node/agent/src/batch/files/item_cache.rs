@@ -63,7 +63,7 @@ impl ItemCache {
         if self.contents().symlink_metadata().is_ok_and(is_own) {
             return Ok(());
         }
-        // Other users have seen the previous name, and may have taken it.
+        // Choose a new name, because another user may have created a directory at the old one.
         let path = host_directory::reserve_new(&self.directory, "cache", None)?;
         DirBuilder::new().mode(0o700).create(&path)?;
         lchown(&path, Some(uid), None)
@@ -133,7 +133,8 @@ impl ItemCaches {
     }
 
     fn remove_if_unused(&self, cache: &ItemCache) -> io::Result<()> {
-        // No item may find half of an environment. After a crash, this is one more unused cache.
+        // Rename first, so that no item finds a partly removed cache. After a crash, the renamed
+        // directory is removed like any other unused cache.
         let removed = {
             let _lock = self.lock.lock();
             if cache.is_used(&self.paths) {

@@ -56,7 +56,7 @@ async fn retry<T, F: Future<Output = Result<T>>>(
         let message = format!("Failed to {action}; retrying: {error}");
         let mut pause = backoff.record_failure();
         if error.is_store_full() {
-            // Each attempt hashes as much as would fit, and must not keep a CPU busy for hours.
+            // Each attempt hashes the files again, so pause in proportion to the time that it took.
             pause = (started_at.elapsed() * 4).clamp(TRANSFER_RETRY_CAP, FULL_STORE_RETRY_CAP);
         }
         started_at = Instant::now() + pause;

@@ -59,7 +59,7 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
     let stored = store(context, pod, open(directory, OUTBOX_FILE)?, should_retry).await;
     let response =
         stored.map_or_else(|error| Response::Failed(error.to_string()), Response::Stored);
-    // The journal of a batch has each root in the same record as the exit.
+    // A batch's journal also has the digest, so only a single item needs this file synced.
     let needs_sync = journal::find_container(pod).is_none();
     let write = move || {
         write_response(&responses, number, response)?;
@@ -82,7 +82,8 @@ pub(super) async fn store(
         let bundle = disk::run_blocking(move || Bundle::open(file?)).await;
         let bundle = Arc::new(bundle.flatten().map_err(piecework_content::Error::Io)?);
         let stored = store_bundle(bundle, &blobs).await?;
-        // The report that names the root can be delayed for any length of time.
+        // Protect the files from garbage collection, because the report that refers to them can be
+        // delayed for any length of time.
         if let Some(job_uid) = find_job_uid(pod) {
             blobs.hold(job_uid, &stored.root).await?;
         }

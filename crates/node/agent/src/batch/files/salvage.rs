@@ -1,7 +1,8 @@
 //! Stores the files of an item whose runner was killed before it could hand them over.
 //!
-//! No link is followed. A container's directory is a mount of its own, so it holds only what the
-//! container wrote. That of a host process can hold hard links, and is read as its user.
+//! The agent reads files that the item controls, so it follows no symbolic link. A container's
+//! working directory is a separate mount, and cannot have hard links to other files. That of a host
+//! process can, and is therefore read with the item's own user ID.
 
 use std::{
     fs::File,
@@ -32,9 +33,10 @@ use crate::{
     },
 };
 
-/// Stores what the Pod's exited runner has left, and writes the response. A failure is an Event.
+/// Stores the files that the Pod's killed runner has left, and writes the response that the runner
+/// would have got. A failure is published as an Event.
 pub async fn store_remains(context: &Context, pod: &Pod, mut is_exiting: watch::Receiver<bool>) {
-    // Whoever shortens the grace period needs the Pod gone.
+    // A deletion with a shortened grace period is urgent, so do not delay it.
     if spec::grace_period(pod).as_secs() < spec::termination_grace_seconds(pod) {
         return;
     }
@@ -68,10 +70,11 @@ async fn store_pending(context: &Context, pod: &Pod) -> io::Result<()> {
     let permit = context.permits.acquire_outbox(pod).await;
     let Some(bundle) = build_bundle(context, pod, item).await? else { return Ok(()) };
     drop(permit);
-    // Waiting for room would delay a cancellation.
+    // A full store is not retried, because waiting for room would delay a cancellation.
     let root = store(context, pod, bundle, Error::is_transient).await.map_err(io::Error::other)?;
     let write = move || {
-        // Different numbers would look like a request from the next container.
+        // Update both files. If their numbers differed, a restarted container would seem to have
+        // made a request.
         write_number(&requests, item.number)?;
         write_response(&responses, item.number, Response::Stored(root))?;
         responses.sync_data()

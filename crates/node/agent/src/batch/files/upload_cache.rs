@@ -122,7 +122,7 @@ impl UploadCache {
             let file = entry.metadata().ok()?;
             (file.is_file() && file.nlink() == 1).then_some((path, file))
         }));
-        // Removing a Pod's link updates this time.
+        // Removing a Pod's hard link updates the ctime, which is thus the time of the last use.
         unused.sort_by_key(|(_, file)| Reverse((file.ctime(), file.ctime_nsec())));
         let mut bytes = 0;
         for (position, (path, file)) in unused.into_iter().enumerate() {

@@ -172,7 +172,7 @@ fn add_exit(
     } else if let Some(eviction) = eviction {
         ("Evicted", &*eviction.message, true)
     } else if let Some(fault) = &fault {
-        // A loss is noticed late, so its time says nothing about the deadline.
+        // A fault can be noticed long after it happened, so it takes precedence over the deadline.
         (fault.reason, &*fault.message, true)
     } else if is_past_deadline || (run.was_stopped() && observed.deadline_exceeded) {
         ("DeadlineExceeded", DEADLINE_MESSAGE, true)

@@ -1,4 +1,4 @@
-//! Archives what an agent that will never run again has left unreported.
+//! Reports the remaining attempts of a temporary agent that has stopped for good.
 
 use std::{
     fs,

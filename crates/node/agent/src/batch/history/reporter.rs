@@ -122,7 +122,8 @@ impl Reporter {
     ///
     /// # Errors
     ///
-    /// Fails unless the attempt is durable, or nothing will ever keep it.
+    /// Fails if the attempt is not durable yet. A purged Job or a server without a history is no
+    /// error.
     pub async fn store(
         &self,
         report: &Report,
@@ -137,7 +138,7 @@ impl Reporter {
         self.confirm(api::deliver(&self.client, report, output, timeouts).await).await
     }
 
-    /// Like [`Self::store`], for the arguments of [`Self::report_many`].
+    /// Like [`Self::store`], for several attempts of one Job with their inline output.
     ///
     /// # Errors
     ///
@@ -151,7 +152,8 @@ impl Reporter {
         self.confirm(result).await
     }
 
-    /// Accepts that a purged Job and a Kubernetes API server keep no records.
+    /// Treats a failure as a success if no record will ever be kept: the Job was purged, or the
+    /// server has no history API.
     async fn confirm(&self, result: Result<(), RequestError>) -> Result<(), RequestError> {
         match result {
             Ok(()) | Err(RequestError::Gone) => Ok(()),

@@ -32,7 +32,8 @@ pub struct SpoolEntry {
 #[derive(Clone, Copy)]
 pub enum Cause {
     Outage,
-    /// A team member can keep this up, so it may fill only half of the spool.
+    /// The history or a member's budget is full. A member can prolong that at will, so such reports
+    /// may fill only half of the spool.
     NoRoom,
 }
 

@@ -1,8 +1,11 @@
 //! Streams the output of one item from its journal.
 //!
-//! The stream has no gaps. If a part has been freed, it fails, and the client reads the record.
-//! A consumer confirms output with the offset of its next request, so its stream ends when the
-//! runner waits for room.
+//! The stream has no gaps. If a part has been freed, it fails, and the client reads the stored
+//! output from the history instead.
+//!
+//! A *consumer* is a client that lets the node free the output that it has received. It confirms
+//! that output with the offset of its next request. When the runner waits for disk space, the node
+//! therefore ends the stream, to make the consumer send another request.
 
 use std::{io, path::Path};
 
@@ -32,9 +35,9 @@ pub struct LiveItem {
     position: u64,
     /// The output that the client already has, in bytes.
     skipped: u64,
-    /// The values of `offset` and `position` after the last frame of that.
+    /// The values of `offset` and `position` after the last frame that the client has confirmed.
     confirmed: (u64, u64),
-    /// Whether that may be freed if the item would otherwise wait for room.
+    /// Whether confirmed output may be freed when the runner waits for disk space.
     consumes: bool,
     encoder: RecordEncoder,
     has_ended: bool,
@@ -160,7 +163,8 @@ impl LiveItem {
         }
     }
 
-    /// Gives up what the client has, as far as room is short. If that fails, the item waits.
+    /// Frees the confirmed output if the runner waits for disk space. At the item's end, notes
+    /// whether the client has confirmed everything. After an error, the runner keeps waiting.
     fn consume(&mut self) {
         let (end, bytes) = self.confirmed;
         if self.has_ended {

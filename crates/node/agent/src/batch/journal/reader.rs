@@ -56,7 +56,8 @@ pub struct JournalReader {
     unfreed: Vec<(Range<u64>, u64)>,
     /// Whether each finished item succeeded, in the plan's order.
     results: Vec<bool>,
-    /// The items that the runner has given up. They are no longer in `plan`.
+    /// The items that the runner will not start because its time slice has ended. Other Pods run
+    /// them. They are no longer in `plan`.
     released: ItemIndexes,
     running: Option<RunningItem>,
     /// The [`Attempt::named_files`] of the only item, which the container's exit does not have.
@@ -113,7 +114,8 @@ impl JournalReader {
             if exit.cause.is_cancellation() {
                 attempt.mark_interrupted();
             }
-            // The last item can have live readers and a release, and is about to be removed.
+            // The last item's output is not freed. Clients may still be reading it, its frames can
+            // include the `Release`, and the journal is about to be removed anyway.
             let bytes = exit.checksum.count_bytes();
             if bytes >= MIN_FREED_BYTES && self.results.len() < self.plan.items.len() {
                 self.unfreed.push((output.frames.clone(), bytes));
@@ -173,13 +175,15 @@ impl JournalReader {
         self.has_ended
     }
 
-    /// Gives the exit of the container to the item that has no result, if there is one.
+    /// Builds the attempt of the item that was running when the container ended, if there was one.
+    /// Its outcome is the container's.
     pub fn read_last(&self, container: &Attempt) -> Option<(Attempt, ItemOutput)> {
         let mut attempt = container.clone();
         attempt.files = handover::find_stored(&self.directory, self.results.len() as u32);
         attempt.named_files.clone_from(&self.named_files);
         if !self.plan.items.is_empty() {
-            // The container's usage includes earlier items, but an OOM kill is this one's peak.
+            // The container's usage includes earlier items, so it is dropped. After an OOM kill,
+            // however, the peak of memory is this item's.
             attempt.cpu_microseconds = None;
             attempt.peak_memory_bytes.take_if(|_| container.reason != "OOMKilled");
         }
@@ -251,7 +255,7 @@ impl JournalReader {
     }
 }
 
-/// An item can write to its journal, so the runner's limit may not have held.
+/// Applies the runner's size limit again, because an item can write to the journal itself.
 fn limit_named_files(exit: &ItemExit) -> String {
     match exit.named_files.len() {
         ..=named_files::MAX_RECORD_BYTES => exit.named_files.clone(),
@@ -266,7 +270,7 @@ fn add_exit(identity: &Attempt, time: u64, exit: &ItemExit) -> Attempt {
         reason: exit.cause.to_reason(exit.code.into()).to_owned(),
         message: truncate(&exit.message, STATUS_TEXT_BYTES).to_owned(),
         failed: !exit.has_succeeded(),
-        // It ended by itself, whatever happened to its container later.
+        // The item ended by itself, even if its container was interrupted later.
         interrupted: false,
         cpu_microseconds: exit.cpu_microseconds.filter(|time| *time <= MAX_USAGE),
         peak_memory_bytes: exit.peak_memory_bytes.filter(|size| *size <= MAX_USAGE),

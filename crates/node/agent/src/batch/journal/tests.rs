@@ -242,7 +242,7 @@ async fn only_long_output_is_freed_and_only_for_a_consumer_without_room() {
         batch.writer.append(&Frame::End).unwrap();
         assert_eq!(batch.read_live(0, size, consumes).await.unwrap(), "end");
         if is_freed {
-            assert_eq!(batch.finish_with_success().await, None, "the end is still owed");
+            assert_eq!(batch.finish_with_success().await, None, "the consumer still lacks the end");
             batch.read_live(0, size + 3, consumes).await.unwrap();
         }
         assert_eq!(batch.finish_with_success().await, Some(true));

@@ -31,7 +31,7 @@ pub(super) async fn update(
     let uid = uid.to_owned();
     let now = request.exchange.state.storage.now();
     let update = move |archive: &Archive| match archive.update_lease(&scope, &uid, &lease, now) {
-        // No history is missing, so the executor must not warn about this.
+        // Hide this error from the executor, which would warn that history is missing.
         Err(Error::Unavailable(cause)) => Ok(Err(cause)),
         other => other.map(Ok),
     };

@@ -128,7 +128,7 @@ pub(super) async fn upload(
     }
     let writer = executor.run(Pool::Upload, move |_| writer.finish().map(|()| writer)).await?;
 
-    // The Pod may have been given up during the upload.
+    // Check again, because the Pod may have been declared failed during the upload.
     let in_progress = request.history.reports.read().await;
     let mut admitted = report::admit(request, uid, vec![entry]).await?;
     if let Some(mut entry) = admitted.entries.pop() {

@@ -1,6 +1,7 @@
 //! Erases records.
 //!
-//! A rerun never goes before the records that it supersedes, whose results would count again.
+//! A rerun is never erased before the earlier runs of its sweep. Otherwise the results that it
+//! replaced would count again.
 
 use std::collections::BTreeSet;
 
@@ -121,7 +122,7 @@ async fn list_earlier_runs(
     record: &JobRecord,
 ) -> ApiResult<BTreeSet<String>> {
     let Some(original) = record.rerun_of.clone() else { return Ok(BTreeSet::new()) };
-    let read_number = |record: &JobRecord| record.sweep.as_ref().map_or(0, |place| place.number);
+    let read_number = |record: &JobRecord| record.sweep.as_ref().map_or(0, |sweep| sweep.number);
     let number = read_number(record);
     let scope = Scope { namespace: Some(record.metadata.namespace.clone()), ..scope.clone() };
     let list = move |archive: &Archive| {

@@ -55,7 +55,8 @@ impl RecordSelector {
         Ok(RecordSelector { labels: LabelSelector::parse(&get("labelSelector"))?, fields })
     }
 
-    /// Returns whether this applies to dropped records, of which only the name is known.
+    /// Returns whether the selector uses nothing but the name. Only such a selector can match
+    /// dropped records, of which nothing else is kept.
     pub(super) fn selects_by_name_only(&self) -> bool {
         self.labels.is_empty()
             && self.fields.terms.len() == usize::from(self.fields.name().is_some())

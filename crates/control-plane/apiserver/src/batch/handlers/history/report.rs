@@ -52,7 +52,8 @@ pub(super) struct AdmittedReport {
     warnings: Vec<String>,
 }
 
-/// Checks the caller, and gives the attempts the outcomes that their Pods allow.
+/// Checks that the caller may report these attempts, and corrects their outcomes to agree with
+/// their Pods and Job.
 pub(super) async fn admit(
     request: &HistoryRequest<'_>,
     uid: &str,
@@ -112,8 +113,9 @@ pub(super) async fn admit(
     Ok(AdmittedReport { entries, job_name, fence, warnings })
 }
 
-/// Returns whether a member's Pod can have further attempts. Only such a Pod waits for room. The
-/// last result of any other just moves from its node to the history, and frees its capacity.
+/// Returns whether the Pod is a team member's and can have further attempts. Only such a Pod has to
+/// wait while its member is over budget. For any other, storing the result merely moves it from the
+/// node to the history, and lets the Pod release its CPUs and memory.
 fn may_add_results(pod: &Value) -> bool {
     let indexes = pod["metadata"]["annotations"][BATCH_INDEXES_ANNOTATION].as_str();
     let has_several_items = indexes.is_some_and(|indexes| indexes.parse::<u32>().is_err());
