@@ -3,10 +3,10 @@
 //! Objects are plain JSON values, and server warnings are passed to a reporter. Callers handle
 //! retries.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::AsyncBufRead;
-use http::{Method, Request};
+use http::{Extensions, Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
-use super::{Failure, Reporter};
+use super::{Failure, Reporter, limits::READ_TIMEOUT};
 use crate::path::escape;
 
 /// The JSON media type.
@@ -126,6 +126,15 @@ impl ApiClient {
         self.send(Method::GET, path, JSON, None).await
     }
 
+    /// Like [`Self::get`], but also returns what the client's own layers attached to the response.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub async fn get_with_extensions(&self, path: &str) -> Result<(Value, Extensions), Failure> {
+        Box::pin(self.exchange(build_request(Method::GET, path, JSON, None)?)).await
+    }
+
     /// Sends a GET request with a custom `Accept` header.
     ///
     /// # Errors
@@ -178,17 +187,29 @@ impl ApiClient {
         accept: &str,
         body: Option<(&str, &Value)>,
     ) -> Result<T, Failure> {
-        let request = build_request(method, path, accept, body)?;
-        let response = self.client.send(request).await?;
-        for warning in response.headers().get_all("warning") {
+        Ok(Box::pin(self.exchange(build_request(method, path, accept, body)?)).await?.0)
+    }
+
+    async fn exchange<T: DeserializeOwned>(
+        &self,
+        request: Request<Body>,
+    ) -> Result<(T, Extensions), Failure> {
+        let path = request.uri().to_string();
+        // A write that is given up could still take effect, so only reads have a deadline.
+        let limit = if request.method() == Method::GET { READ_TIMEOUT } else { Duration::MAX };
+        let (head, mut body) = limit_silence(limit, self.client.send(request)).await??.into_parts();
+        for warning in head.headers.get_all("warning") {
             self.warn(warning.to_str().unwrap_or_default());
         }
-        let status = response.status();
-        let bytes = response.into_body().collect().await?.to_bytes();
+        let mut bytes = Vec::new();
+        while let Some(frame) = limit_silence(limit, body.frame()).await? {
+            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        let status = head.status;
         if status.is_success()
             && let Ok(response) = serde_json::from_slice(&bytes)
         {
-            return Ok(response);
+            return Ok((response, head.extensions));
         }
         match serde_json::from_slice::<Value>(&bytes) {
             Ok(value) if value["kind"] == "Status" => Err(Failure::Status(value)),
@@ -242,6 +263,20 @@ impl ApiClient {
         let request = build_raw_request(Method::GET, path, accept, None)?;
         Ok(Box::pin(self.client.request_stream(request).await?))
     }
+}
+
+/// Waits for one step of a request, such as its next chunk.
+///
+/// # Errors
+///
+/// Fails with [`Failure::Connection`] after `limit`. Behind a load balancer, nothing else shows
+/// that a server is gone.
+pub async fn limit_silence<T>(
+    limit: Duration,
+    step: impl Future<Output = T>,
+) -> Result<T, Failure> {
+    let describe = |_| Failure::Connection(format!("no response for {} seconds", limit.as_secs()));
+    tokio::time::timeout(limit, step).await.map_err(describe)
 }
 
 /// Extracts the message from a header of the form `299 - "message"`.

@@ -8,6 +8,9 @@ pub const LIST_PAGE_SIZE: usize = 500;
 /// Timeout for one page of the list that precedes a watch.
 pub const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long the response to any other read may be silent.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Timeout for establishing a watch.
 pub const WATCH_START_TIMEOUT: Duration = Duration::from_secs(30);
 

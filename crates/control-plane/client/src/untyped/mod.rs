@@ -11,6 +11,6 @@ pub mod paging;
 mod reporter;
 pub mod watcher;
 
-pub use client::{ApiClient, JSON, MERGE_PATCH, TABLE, append_query};
+pub use client::{ApiClient, JSON, MERGE_PATCH, TABLE, append_query, limit_silence};
 pub use error::Failure;
 pub use reporter::{Reporter, Silent};
