@@ -129,6 +129,8 @@ pub const ROOT_CA_TTL: Duration = Duration::from_secs(20);
 pub const VOLUME_REFRESH_PERIOD: Duration = Duration::from_secs(30);
 /// Minimum interval between reads of a followed log, so that a burst of writes is sent together.
 pub const LOG_FOLLOW_PERIOD: Duration = Duration::from_millis(5);
+/// How long a log that piecework's own client follows may be silent. It gives up after 30 seconds.
+pub const LOG_HEARTBEAT_PERIOD: Duration = Duration::from_secs(10);
 /// Poll interval for followed logs when no inotify watch is available.
 pub const LOG_POLL_PERIOD: Duration = Duration::from_secs(1);
 /// How long a followed log stays open for the Pod's status to show the container's exit.

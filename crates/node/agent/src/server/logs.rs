@@ -8,13 +8,17 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use piecework_logs::Format;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, MissedTickBehavior, interval_at},
+};
+use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 
 use super::state::{ServerState, list_attempts};
 use crate::{
     batch::journal::live::LiveItem,
-    limits::LOG_CHUNKS_QUEUED,
+    limits::{LOG_CHUNKS_QUEUED, LOG_HEARTBEAT_PERIOD},
     logs::{
         options::LogQuery,
         selection::{self, LogUnavailable},
@@ -23,6 +27,10 @@ use crate::{
     resolve::container::build_container_id,
     worker::exit,
 };
+
+/// A record without content. It lets piecework's readers tell a quiet container from a dead
+/// connection.
+const HEARTBEAT: &str = "1970-01-01T00:00:00.000000000Z stdout P \n";
 
 pub(super) async fn serve_container_logs(
     State(state): State<ServerState>,
@@ -88,6 +96,8 @@ async fn open(
             return Err(LogUnavailable { code: 404, message });
         }
     }
+    let needs_heartbeat =
+        options.follow && options.format == Format::Stored && options.limit_bytes.is_none();
     let state = state.clone();
     let (sender, receiver) = mpsc::channel(LOG_CHUNKS_QUEUED);
     tokio::spawn(async move {
@@ -111,5 +121,12 @@ async fn open(
             Err(error) => drop(sender.send(Err(error)).await),
         }
     });
-    Ok(Body::from_stream(ReceiverStream::new(receiver)))
+    let chunks = ReceiverStream::new(receiver);
+    if !needs_heartbeat {
+        return Ok(Body::from_stream(chunks));
+    }
+    let mut interval = interval_at(Instant::now() + LOG_HEARTBEAT_PERIOD, LOG_HEARTBEAT_PERIOD);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let chunks = chunks.timeout_repeating(interval);
+    Ok(Body::from_stream(chunks.map(|chunk| chunk.unwrap_or(Ok(HEARTBEAT.into())))))
 }
