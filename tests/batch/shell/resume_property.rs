@@ -71,6 +71,8 @@ type Item = (u8, usize);
 /// The items that have a recorded success.
 #[derive(Default)]
 struct Results {
+    /// The items of the last step, if it may have been killed.
+    killed: Vec<(u8, usize)>,
     current: BTreeSet<Item>,
     stale: BTreeSet<Item>,
 }
@@ -91,6 +93,17 @@ fn apply_edit(shell: &Shell, options: &str, edit: Edit, results: &mut Results) {
 
 /// Runs a step, and adds each recorded success to `results`.
 fn run_step(shell: &Shell, options: &str, step: &Step, results: &mut Results) {
+    // The next run records what had finished when a run was killed. An edit makes those results
+    // stale too, so the model has to learn of them first.
+    let killed = std::mem::take(&mut results.killed);
+    if step.edit.is_some() && !killed.is_empty() {
+        shell.check("piecework run --host -- true; piecework results a -o json > ~/late || true");
+        let rows = fs::read_to_string(shell.path("home/late")).unwrap();
+        let rows: Value = serde_json::from_str(&rows).unwrap();
+        let late =
+            killed.into_iter().enumerate().filter(|(at, _)| rows[at]["state"] == "Succeeded");
+        results.current.extend(late.map(|(_, item)| item));
+    }
     step.edit.inspect(|edit| apply_edit(shell, options, *edit, results));
     let items = Vec::from_iter(step.list.iter().enumerate().map(|(index, &value)| {
         (value, step.list[..index].iter().filter(|other| **other == value).count())
@@ -154,6 +167,9 @@ fn run_step(shell: &Shell, options: &str, step: &Step, results: &mut Results) {
         let job = parse(reader);
         assert!(job["items"] == items.len() && job["succeeded"] == succeeded, "{reader}: {job}");
         assert_eq!(job["state"], parse("wait")["state"], "{reader}");
+    }
+    if signal == "KILL" {
+        results.killed.clone_from(&items);
     }
     if step.signal.is_none() {
         let is_whole = items.iter().all(|item| done.contains(item));
