@@ -327,9 +327,9 @@ pub(super) async fn request_job(
         job => Some(job?.metadata),
     };
     let reference = job.as_ref().and_then(|job| job.uid.as_ref()).unwrap_or(name);
-    let record = match HistoryClient::new(&client).find(namespace, reference).await {
+    let record = match HistoryClient::find_anywhere(&client, namespace, reference).await {
         Ok(record) => record,
-        Err(_) if job.is_some() || HistoryClient::discover(&client).await?.is_none() => None,
+        Err(_) if job.is_some() => None,
         Err(failure) => return Err(failure.into()),
     };
     let mut precise = record.as_ref().and_then(JobRecord::find_precise_start);

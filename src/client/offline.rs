@@ -1,10 +1,9 @@
 //! In-process API servers for commands that need no running server.
 
-use std::{path::Path, sync::Arc};
+use std::path::Path;
 
 use anyhow::Context;
 use piecework_apiserver::{ApiServer, HistoryMode, Identity, Options, pki::Pki};
-use piecework_history::Archive;
 
 use super::kubeconfig::ADMINISTRATOR;
 use crate::control_plane::{content::ContentConfig, history::HistoryConfig, store::StoreConfig};
@@ -30,13 +29,6 @@ pub async fn serve_scratch(data_dir: Option<&Path>) -> anyhow::Result<kube::Clie
         HistoryConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver).await;
         ContentConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver, false).await?;
     }
-    Ok(connect(&apiserver))
-}
-
-/// Like [`serve_scratch`], for an archive that the caller fills.
-pub(super) async fn serve_archive(archive: Arc<Archive>) -> anyhow::Result<kube::Client> {
-    let apiserver = start_server().await?;
-    apiserver.set_history(archive, HistoryMode::Offline).await;
     Ok(connect(&apiserver))
 }
 

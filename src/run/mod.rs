@@ -467,7 +467,7 @@ async fn run_on_temporary_server(
             && dashboard.is_none();
     let is_host_only = workload.is_command()
         && workload.uses_host()
-        && workload.has_item_records()
+        && workload.has_only_commands()
         && dashboard.is_none();
     let mut config = ControlPlaneConfig {
         image_dir: base.join("images"),

@@ -11,15 +11,13 @@ use piecework_batch_api::{
 };
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_content::BlobStore;
+use piecework_jobs::history::bucket::records::{Record, RecordLog, Tallies};
 use piecework_runner::{
     exit::{ExitCause, ItemExit},
     plan::PlannedItem,
 };
 
-use super::{
-    files::PodStore,
-    records::{Record, RecordLog, Tallies},
-};
+use super::files::PodStore;
 
 /// After this many interruptions the next counts as a failure, because the item may be their cause.
 const MAX_INTERRUPTIONS: u32 = 10;
@@ -56,7 +54,7 @@ impl<'a> Batch<'a> {
         };
         let mut log = RecordLog::new(store.bucket.clone(), &job_uid, Some(number));
         let mut tallies = Tallies::default();
-        log.read_new(|entries| {
+        log.read_new(None, |entries| {
             entries.iter().for_each(|entry| tallies.add(&entry.attempt));
             Ok(())
         })

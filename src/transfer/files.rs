@@ -21,6 +21,7 @@ use piecework_batch_api::{
 };
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_content::{BlobStore, Bucket, Digest, Hasher, RetryingStore, read_root, stream_file};
+use piecework_jobs::history::bucket::{links::wait_for_links, records::Record};
 use piecework_jobs::{fields::encode, requests::decode};
 use piecework_runner::{
     handover::{
@@ -30,8 +31,6 @@ use piecework_runner::{
     plan::UPLOAD_FILE,
 };
 use piecework_snapshot::{Bundle, Snapshot, store_bundle};
-
-use super::{links::wait_for_links, records::Record};
 
 /// A short outage of the bucket must not cost an item its work.
 const MAX_OUTAGE: Duration = Duration::from_secs(300);

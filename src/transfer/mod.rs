@@ -7,8 +7,6 @@ mod batch;
 mod files;
 mod install;
 mod item;
-pub(crate) mod links;
-pub(crate) mod records;
 
 use std::{ffi::OsString, io::Write};
 

@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead, BufReader},
-    process::Stdio,
+    process::{Command, Stdio},
 };
 
 use piecework_fixture::{
@@ -120,4 +120,45 @@ fn follows_all_items_until_the_job_ends() {
         assert_eq!(lines.collect::<Vec<_>>(), ["end"; 3]);
         assert!(follower.wait().unwrap().success());
     });
+}
+
+#[smoke_test(Root)]
+fn a_follower_continues_after_a_restart_of_the_server() {
+    let data = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    import_busybox(data.path());
+    let mut server = Server::start_in(data.path(), &[]);
+    let run = |line: &str| {
+        let mut command = Command::new(binary_path());
+        let (verb, rest) = line.split_once(' ').unwrap();
+        command.args([verb, "--data-dir"]).arg(data.path()).args(split(rest));
+        command
+    };
+    let gate = data.path().join("gate");
+    std::fs::create_dir(&gate).unwrap();
+    let script = "echo before; until test -e /gate/open; do sleep 0.1; done; echo after";
+    let submit =
+        format!("submit --name command --image busybox --mount {}:/gate --", gate.display());
+    assert!(run(&submit).args(["sh", "-c", script]).status().unwrap().success());
+    let volume = format!("[{{name: gate, hostPath: {{path: {}}}}}]", gate.display());
+    let manifest = format!(
+        "{{apiVersion: batch/v1, kind: Job, metadata: {{name: manifest}}, spec: {{template: {{spec: \
+         {{restartPolicy: Never, volumes: {volume}, containers: [{{name: main, image: busybox, \
+         command: [sh, -c, '{script}'], volumeMounts: [{{name: gate, mountPath: /gate}}]}}]}}}}}}}}"
+    );
+    Kubectl::new(&newest_kubectl(), &server, "default").apply(&manifest);
+
+    let followers = ["command", "manifest"].map(|name| {
+        let mut follower = run(&format!("logs -f {name}")).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert_eq!(lines.next().unwrap(), "before");
+        (follower, lines)
+    });
+    server.kill();
+    std::fs::write(gate.join("open"), "").unwrap();
+    let mut server = Server::start_in(data.path(), &[]);
+    for (mut follower, lines) in followers {
+        assert_eq!(lines.collect::<Vec<_>>(), ["after"]);
+        assert!(follower.wait().unwrap().success());
+    }
+    server.stop();
 }

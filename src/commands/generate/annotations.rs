@@ -217,7 +217,7 @@ const JOB: Section = Section {
         ),
         (
             sweep::SWEEP_ANNOTATION,
-            "The place of a rerun among the others, and how the items outside it ended.",
+            "The number of a rerun, the items of its sweep, and how the items outside it ended.",
         ),
         (sweep::DIRECTORY_ANNOTATION, "The directory in which a command was started."),
         (sweep::COMMAND_LINE_ANNOTATION, "A command as it was typed, for lists."),

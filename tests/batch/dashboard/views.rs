@@ -63,6 +63,10 @@ fn shows_item_indexes_of_live_rerun_and_archived_jobs() {
     let items = json!([{"index": 10}, {"index": 20, "state": "Failed"}, {"index": 30}]);
     wait_for(&ui, &format!("{JOBS}/a-rerun-1/items"), json!({"items": items, "warnings": []}));
     let uid = k.jsonpath(&["job/a"], "{.metadata.uid}");
+    // The page of logs has each item once, from the run that decides it.
+    let attempts = json!([{"index": 20}, {"runUid": uid}, {"runUid": uid}]);
+    let view = format!("{JOBS}/a-rerun-1/attempts?earlier=true");
+    wait_for(&ui, &view, json!({"attempts": attempts}));
     wait_for(&ui, &format!("{JOBS}/{uid}"), expected.clone());
 
     // A new Job takes the name. It has no backoffLimitPerIndex.

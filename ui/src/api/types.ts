@@ -6,7 +6,11 @@
  */
 export type ActionResult = { message: string, created: Array<CreatedJob>, warnings: Array<string>, };
 
-export type Attempt = { id: string, index?: number, input?: string, pod: string, container: string, restart: number, node?: string, state: AttemptState, reason?: string, exitCode?: number, cpuSeconds?: number, peakMemoryBytes?: number, files?: string, phases: Array<Phase>, };
+export type Attempt = { id: string,
+/**
+ * Set if the attempt belongs to an earlier run.
+ */
+runUid?: string, index?: number, input?: string, pod: string, container: string, restart: number, node?: string, state: AttemptState, reason?: string, exitCode?: number, cpuSeconds?: number, peakMemoryBytes?: number, files?: string, phases: Array<Phase>, };
 
 /**
  * GET /namespaces/NAMESPACE/jobs/JOB/attempts, live and archived, newest first.

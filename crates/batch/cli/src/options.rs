@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use piecework_api::InvalidValue;
+use piecework_batch_api::items::ItemIndexes;
 
 use crate::since::parse_age;
 
@@ -93,7 +94,7 @@ pub struct LogsOptions {
     /// The container to read logs from. Defaults to the Pod's default or first container.
     #[arg(short, long)]
     pub container: Option<String>,
-    /// Stream logs until the container exits.
+    /// Stream logs until the container exits, or those of all items until the Job ends.
     #[arg(short, long)]
     pub follow: bool,
     /// Show only this many trailing lines. Use -1 to show all.
@@ -132,7 +133,34 @@ pub struct LogsOptions {
     #[arg(long)]
     pub prefix: bool,
     #[command(flatten)]
-    pub job: crate::commands::job_logs::JobLogsOptions,
+    pub job: JobLogsOptions,
+}
+
+/// The options of `logs` that select attempts of a Job.
+#[derive(Debug, Clone, Default, Args)]
+#[group(multiple = true, conflicts_with_all = ["selector", "previous"])]
+pub struct JobLogsOptions {
+    /// Show every attempt of every container of the Job in index order, also after its deletion.
+    /// With --follow, then show output as it arrives until the Job ends.
+    #[arg(long)]
+    pub all: bool,
+    /// Like --all, for these items only, such as 3,7-9.
+    #[arg(long, value_name = "INDEXES")]
+    pub index: Option<ItemIndexes>,
+    /// Like --all, for failed attempts only.
+    #[arg(long)]
+    pub failed: bool,
+    /// Print the Job's attempts as JSON, each with its output in `text`.
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"])]
+    #[arg(conflicts_with_all = ["follow", "prefix"])]
+    pub output: Option<String>,
+}
+
+impl JobLogsOptions {
+    /// Returns `true` if any of the options is given.
+    pub fn is_set(&self) -> bool {
+        self.all || self.index.is_some() || self.failed || self.output.is_some()
+    }
 }
 
 impl LogsOptions {

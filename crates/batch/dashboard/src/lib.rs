@@ -15,6 +15,7 @@
 mod actions;
 mod assets;
 mod auth;
+mod blocking;
 mod error;
 mod form;
 mod gateway;

@@ -6,12 +6,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::index_set::CompletionIndexes;
 use piecework_batch_api::{
-    history::{Attempt, ContainerRole, MAX_INLINE_OUTPUT_BYTES, OutputState},
+    history::{Attempt, AttemptEntry, ContainerRole, MAX_INLINE_OUTPUT_BYTES, OutputState},
     items::{ItemIndexes, ItemRow, ItemRules, ItemSummary},
 };
 
 use crate::{
-    Archive, MAX_PAGE_ITEMS, PageRequest, Result, attempts,
+    Archive, MAX_PAGE_ITEMS, PageRequest, Result,
+    attempts::{self, AttemptRow},
     connection::{Connection, compress},
     outputs,
     records::{self, JobRow},
@@ -57,14 +58,16 @@ impl RowPage {
     }
 
     fn add(&mut self, db: &Connection, job: i64, rules: &ItemRules, index: u32) -> Result<()> {
-        let mut entries = Vec::new();
-        for row in attempts::list_by_item(db, job, index)? {
-            let entry = row.into_entry(db, !self.is_full())?;
-            self.bytes += attempts::estimate_entry_bytes(&entry);
-            entries.push(entry);
-        }
+        let rows = attempts::list_by_item(db, job, index)?.into_iter();
+        let entries = rows.map(|row| self.load_entry(db, row)).collect::<Result<_>>()?;
         self.rows.push(rules.build_row(index, entries));
         Ok(())
+    }
+
+    fn load_entry(&mut self, db: &Connection, row: AttemptRow) -> Result<AttemptEntry> {
+        let entry = row.into_entry(db, !self.is_full())?;
+        self.bytes += attempts::estimate_entry_bytes(&entry);
+        Ok(entry)
     }
 }
 
@@ -118,7 +121,12 @@ impl Archive {
                 if count == MAX_PAGE_ITEMS || page.is_full() {
                     return Ok((page.rows, Cursor { seq: after, ..end }, true));
                 }
-                if rules.indexes.contains(index) && seen.insert(index) {
+                if rules.counts_pods {
+                    if let Some(row) = attempts::find_by_seq(db, job, seq)? {
+                        let entry = page.load_entry(db, row)?;
+                        page.rows.push(ItemRow::from_new_attempt(entry));
+                    }
+                } else if rules.indexes.contains(index) && seen.insert(index) {
                     page.add(db, job, rules, index)?;
                 }
                 after = seq;

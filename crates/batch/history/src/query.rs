@@ -80,9 +80,6 @@ pub struct RecordQuery {
 #[derive(Debug, Clone, Default)]
 pub struct AttemptQuery {
     pub index: Option<u32>,
-    /// Inclusive bounds of the index.
-    pub min_index: Option<u32>,
-    pub max_index: Option<u32>,
     pub pod: Option<String>,
     pub container: Option<String>,
     pub failed_only: bool,
@@ -96,8 +93,7 @@ pub struct AttemptQuery {
 impl AttemptQuery {
     /// Returns the lowest and highest selected value of the `item` column.
     pub(crate) fn item_bounds(&self) -> (i64, i64) {
-        let last = self.index.into_iter().chain(self.max_index).min();
-        (self.index.max(self.min_index).map_or(-1, i64::from), last.map_or(i64::MAX, i64::from))
+        self.index.map_or((-1, i64::MAX), |index| (index.into(), index.into()))
     }
 }
 

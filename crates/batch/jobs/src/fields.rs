@@ -6,7 +6,10 @@ use piecework_batch_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
     items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION},
 };
-use piecework_client::untyped::Failure;
+use piecework_client::{
+    path::namespace_path,
+    untyped::{Failure, append_query},
+};
 use piecework_codec::Codec;
 use serde_json::{Value, json};
 
@@ -32,6 +35,24 @@ pub fn is_job(object: &Value) -> bool {
 /// can ask for the rules of a command without that ([`piecework_batch_api::attempts::is_command`]).
 pub fn is_command_job(job: &Job) -> bool {
     job.labels().get(MANAGED_BY_LABEL).is_some_and(|manager| manager == MANAGER)
+}
+
+/// Returns whether `job` is a command as the options build it. Its manifest can have been edited.
+pub fn is_plain_command(job: &Job) -> bool {
+    let spec = job_spec(job);
+    let pod = pod_spec(job);
+    is_command_job(job)
+        && (spec.completion_mode.as_deref() == Some("Indexed")
+            || matches!(spec.completions, Some(0 | 1)))
+        && pod.restart_policy.as_deref() == Some("Never")
+        && pod.containers.len() == 1
+}
+
+/// Returns the path of the list of the Job's Pods.
+pub fn build_pods_path(job: &Job) -> String {
+    let selector = format_selector(&json!(job_spec(job).selector)).unwrap_or_default();
+    let pods = namespace_path::<Pod>(&job.namespace().unwrap_or_default());
+    append_query(&pods, &[("labelSelector", &selector)])
 }
 
 /// Returns whether `job` owns `pod`. A manual selector can match the Pods of other Jobs.

@@ -6,8 +6,8 @@
 //! - Creating: [`build`], [`submit`], [`rerun`], [`resume`], [`trigger`].
 //! - Finding: [`sweep`], [`scheduled_runs`].
 //! - Changing: [`control`], [`steering`], [`requests`].
-//! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`why`],
-//!   [`notice_need`].
+//! - Reading results: [`source`], and on top of it [`output`], [`results`] and [`collect`].
+//! - Reading state: [`status`], [`watch`], [`history`], [`queue`], [`why`], [`notice_need`].
 
 pub mod access;
 pub mod authorship;
@@ -21,7 +21,6 @@ pub mod history;
 pub mod image;
 pub mod kueue;
 pub mod last_job;
-pub mod lease;
 pub mod limits;
 pub mod manifest;
 pub mod notice_need;
@@ -32,6 +31,7 @@ pub mod rerun;
 pub mod results;
 pub mod resume;
 pub mod scheduled_runs;
+pub mod source;
 pub mod status;
 pub mod steering;
 pub mod submit;

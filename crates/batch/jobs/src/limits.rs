@@ -8,14 +8,8 @@ pub const LOG_QUEUE_CHUNKS: usize = 64;
 /// Log lines longer than this are read in chunks.
 pub const MAX_LOG_LINE_BYTES: usize = 64 << 10;
 
-/// Output of finished items that `run` keeps in memory. The rest waits in a temporary file.
+/// Output from Kubernetes that `run` keeps in memory until its turn. The rest waits in a file.
 pub const SPOOL_MEMORY_BYTES: usize = 16 << 20;
-
-/// Output of a running item that `run` collects before it writes to the temporary file.
-pub const SPOOL_BLOCK_BYTES: usize = 256 << 10;
-
-/// Open and waiting log readers above which `run` stops observing new Pods.
-pub const MAX_PENDING_LOGS: usize = 4096;
 
 /// Maximum size of a file of items, and of a grid.
 pub const MAX_INPUT_BYTES: usize = 256 << 20;
@@ -23,20 +17,17 @@ pub const MAX_INPUT_BYTES: usize = 256 << 20;
 /// The smallest `--memory`. Anything less is a missing unit, or `m` (milli) instead of `Mi`.
 pub const MIN_MEMORY_BYTES: i64 = 1 << 20;
 
-/// How long `run` waits for the next log line after its Jobs have finished.
+/// How long a reader keeps following a container that still runs after its Job has ended.
 pub const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum attempts of `run` to open a log that is not available yet.
-pub const LOG_ATTEMPTS: u32 = 5;
-
-/// Delay between attempts to open a log.
-pub const LOG_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The least time between two reads of a Job's new records, so that one covers many items.
 pub const RECORD_POLL_PERIOD: Duration = Duration::from_millis(50);
 
-/// How long a connection of `run` may be silent before its request is repeated.
-pub const RECORD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request for rows or output may be silent before it is repeated.
+pub const READ_SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a reader that does not follow its Job waits for a server that is down.
+pub const MAX_BRIEF_OUTAGE: Duration = Duration::from_secs(10);
 
 /// Items in one request for rows.
 pub const ITEM_PAGE_ROWS: usize = 500;
@@ -90,9 +81,6 @@ pub const SHELL_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often it asks.
 pub const SHELL_PROBE_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Less output does not fill a kubelet's log file of 10 MiB, even as empty lines with timestamps.
-pub const MIN_ROTATED_OUTPUT_BYTES: usize = 200 << 10;
 
 /// The most input ConfigMaps of a Job on Kubernetes, where every Pod mounts all of them.
 pub const MAX_LAUNCHER_CHUNKS: usize = 64;

@@ -8,7 +8,7 @@ use piecework_api::InvalidValue;
 use piecework_batch_api::sweep::Continuation;
 use piecework_client::{
     path::object_path,
-    untyped::{ApiClient, Failure, watcher::list},
+    untyped::{ApiClient, Failure, append_query, watcher::list},
 };
 use piecework_codec::Codec;
 use piecework_reconcile::job::conditions::is_finished;
@@ -98,4 +98,10 @@ pub fn decode<T: Codec>(object: &Value) -> Result<T, Failure> {
 /// Fails if a request fails or an item does not match the type.
 pub async fn list_typed<T: Codec>(client: &ApiClient, path: &str) -> Result<Vec<Arc<T>>, Failure> {
     list(client, path).await?.0.iter().map(|item| decode(item).map(Arc::new)).collect()
+}
+
+/// Returns `true` if the Job has at least one Pod.
+pub async fn has_pods(client: &ApiClient, job: &Job) -> Result<bool, Failure> {
+    let path = append_query(&crate::fields::build_pods_path(job), &[("limit", "1")]);
+    Ok(client.get(&path).await?["items"][0].is_object())
 }

@@ -90,7 +90,7 @@ pub async fn plan(
     }
     match &changes.name {
         Some(name) => rename(&mut job, name)?,
-        None => sweep.link(&mut job, items.number, remainder.place).await?,
+        None => sweep.link(&mut job, items.number, remainder.continuation).await?,
     }
     crate::image::choose_for_rerun(client, &mut job, changes.image.as_deref())?;
     let mut manifest = if is_rebuilt { encode(&job)? } else { newest.manifest.clone() };

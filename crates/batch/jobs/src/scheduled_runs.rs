@@ -62,7 +62,7 @@ pub async fn resolve(
     let job = get_job(client, namespace, &name).await.ok();
     let job_created = match &job {
         Some(job) => job.creation_timestamp().map(|created| created.0),
-        None => (HistoryClient::new(client).get(namespace, &name).await.ok())
+        None => (HistoryClient::find_anywhere(client, namespace, &name).await.ok().flatten())
             .map(|record| record.metadata.creation_timestamp),
     };
     let is_schedule = match cron_job {

@@ -7,12 +7,12 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::gang::min_count;
 use piecework_batch_api::{
+    attempts::is_command,
     extensions::PREFIX,
     history::JobOutcome,
     items::{
         ItemIndexes,
         batch::ITEM_TIMEOUT_ANNOTATION,
-        has_item_records,
         steering::{CANCELLED_ITEMS_ANNOTATION, list_cancelled, parse_cancelled, parse_timeout},
     },
     sweep::{Continuation, OPTIONS_ANNOTATION, SweepStatus},
@@ -111,7 +111,7 @@ fn build_patch(job: &Job, update: JobUpdate) -> Result<Value, Refusal> {
             return Err(Refusal::Gang);
         }
         let active = job_status(job).active.unwrap_or(0).unsigned_abs();
-        if !has_item_records(job) && count < active {
+        if !is_command(&job.metadata) && count < active {
             return Err(Refusal::WouldStopPods { count, active });
         }
         let items = SweepStatus::from_job(job, JobOutcome::Active).items.unwrap_or(u64::MAX);
@@ -157,7 +157,7 @@ pub async fn cancel_items(
         return Ok(format!("{title} has already finished"));
     }
     check_controller(&job, history).map_err(|refusal| refuse(refusal.to_string()))?;
-    if !has_item_records(&job) {
+    if !is_command(&job.metadata) {
         return Err(refuse("it comes from a manifest; remove --index to cancel all of it".into()));
     }
     let open =

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use futures::{AsyncReadExt, StreamExt};
+use futures::StreamExt;
 use k8s_openapi::api::{
     batch::v1::{CronJob, Job},
     core::v1::{Namespace, Node, Pod},
@@ -10,12 +10,12 @@ use k8s_openapi::api::{
 use piecework_api::{
     admission::quota::QuotaError,
     messages::WebhookRejection,
-    pod::{container_statuses, node, phase},
+    pod::{node, phase},
 };
 use piecework_batch_api::{
     extensions::JobExtensions,
     history::{Attempt, FailureGroup, JobRecord},
-    items::{ItemIndexes, ItemRules, Parameters, has_item_records},
+    items::{ItemIndexes, ItemRules, Parameters},
     sweep::Continuation,
 };
 use piecework_client::{
@@ -41,10 +41,10 @@ use crate::{
     limits::{
         MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT, WHY_MAX_EXAMPLES, WHY_MAX_OBJECTS, WHY_MAX_PODS,
     },
-    output::input_lookup::InputLookup,
     queue::fetch_holdings,
     requests,
-    sweep::{Share, Sweep},
+    source::{Chunk, InputLookup, JobSource, Patience, ReadOptions, Stage},
+    sweep::{Sweep, SweepPart},
 };
 
 /// Builds the snapshot of the sweep that a name or UID means.
@@ -72,11 +72,11 @@ pub async fn gather(
     Ok(Box::pin(read_details(client, clock, history, reader.snapshot)).await)
 }
 
-/// Builds the snapshot of one execution for a report to its owner. `client` may see more than they
+/// Builds the snapshot of one run for a report to its owner. `client` may see more than they
 /// can, so what is outside the Job's namespace is left out.
 pub async fn gather_for_owner(client: &ApiClient, clock: &dyn Clock, job: Job) -> JobSnapshot {
     let namespace = job.metadata.namespace.clone().unwrap_or_default();
-    let history = HistoryClient::new(client);
+    let history = HistoryClient::on_server(client);
     let record = history.find(&namespace, ownership::uid(&job.metadata)).await;
     let snapshot = JobSnapshot { job, ..JobSnapshot::default() };
     let mut reader = SnapshotReader { client, namespace: &namespace, snapshot };
@@ -118,7 +118,7 @@ pub async fn gather_cron_job(
 }
 
 /// Completes a snapshot whose `job`, `is_archived` and `record` are those of a sweep's newest
-/// execution. Failed requests are listed in `unreadable`.
+/// run. Failed requests are listed in `unreadable`.
 pub async fn read_details(
     client: &ApiClient,
     clock: &dyn Clock,
@@ -149,17 +149,17 @@ pub async fn read_details(
         }
     }
     if Continuation::from_job(&reader.snapshot.job).count_other_items() > 0 {
-        let result = reader.read_earlier_executions().await;
+        let result = reader.read_earlier_runs().await;
         reader.note_failure("the earlier runs", result);
     }
     reader.read_capacity().await;
     JobSnapshot { now: clock.now(), ..reader.snapshot }
 }
 
-/// Reduces the failures of an earlier execution to its share, in the indexes of the sweep.
-fn select_failures(share: &Share, mut group: FailureGroup) -> Option<FailureGroup> {
-    let indexes = share.select(&ItemIndexes::parse(&group.all_indexes).ok()?);
-    let example = share.select(&ItemIndexes::from_iter(group.example.index)).last();
+/// Reduces the failures of an earlier run to its part, in the indexes of the sweep.
+fn select_failures(part: &SweepPart, mut group: FailureGroup) -> Option<FailureGroup> {
+    let indexes = part.select(&ItemIndexes::parse(&group.all_indexes).ok()?);
+    let example = part.select(&ItemIndexes::from_iter(group.example.index)).last();
     if example.is_none() {
         // The output is that of an item that has been run again.
         group.last_lines = Vec::new();
@@ -228,7 +228,7 @@ impl SnapshotReader<'_> {
         Some(())
     }
 
-    /// Returns the successful items of an execution whose output is gone, once the sweep has ended.
+    /// Returns the successful items of a run whose output is gone, once the sweep has ended.
     async fn read_lost_items(
         &self,
         history: &HistoryClient,
@@ -236,7 +236,7 @@ impl SnapshotReader<'_> {
     ) -> Result<ItemIndexes, Failure> {
         let has_ended = is_finished(&self.snapshot.job)
             || self.snapshot.record.as_ref().is_some_and(|record| record.finished_at.is_some());
-        if !has_ended || !has_item_records(job) || !ItemRules::succeeds_once(job) {
+        if !has_ended || !ItemRules::succeeds_once(job) {
             return Ok(ItemIndexes::default());
         }
         let record = identify_record(self.namespace, ownership::uid(&job.metadata));
@@ -247,27 +247,27 @@ impl SnapshotReader<'_> {
         Ok(succeeded.difference(&summary.list_whole()))
     }
 
-    /// Adds the failures and lost results of the items that the newest execution left out.
-    async fn read_earlier_executions(&mut self) -> Result<(), Failure> {
+    /// Adds the failures and lost results of the items that the newest run left out.
+    async fn read_earlier_runs(&mut self) -> Result<(), Failure> {
         if self.snapshot.record.is_none() {
             return Ok(());
         }
-        let history = HistoryClient::new(self.client);
         let uid = ownership::uid(&self.snapshot.job.metadata);
         let sweep = Sweep::find(self.client, self.namespace, uid).await?;
-        let (mut unrecorded, shares) = sweep.read_shares().await?;
+        let Some(history) = &sweep.reader.history else { return Ok(()) };
+        let (mut unrecorded, parts) = sweep.read_parts().await?;
         let mut failures = Vec::new();
-        for share in shares {
-            unrecorded = unrecorded.difference(&share.indexes);
-            if share.indexes.is_empty() || share.execution.uid() == sweep.newest.uid() {
+        for part in parts {
+            unrecorded = unrecorded.difference(&part.indexes);
+            if part.indexes.is_empty() || part.run.uid() == sweep.newest.uid() {
                 continue;
             }
-            let lost = share.select(&self.read_lost_items(&history, &share.execution.job).await?);
+            let lost = part.select(&self.read_lost_items(history, &part.run.job).await?);
             self.snapshot.lost_items = self.snapshot.lost_items.iter().chain(lost.iter()).collect();
-            if sweep.newest.place.failed > 0 || sweep.newest.place.unfinished > 0 {
-                let groups = history.list_failures(&share.execution.identify_record()).await?;
+            if sweep.newest.continuation.failed > 0 || sweep.newest.continuation.unfinished > 0 {
+                let groups = history.list_failures(&part.run.identify_record()).await?;
                 failures
-                    .extend(groups.into_iter().filter_map(|group| select_failures(&share, group)));
+                    .extend(groups.into_iter().filter_map(|group| select_failures(&part, group)));
             }
         }
         if !unrecorded.is_empty() {
@@ -404,27 +404,25 @@ impl SnapshotReader<'_> {
     }
 
     async fn read_log(&self, attempt: &Attempt) -> Result<Vec<String>, Failure> {
-        let path = format!("{}/{}/log", self.path("pods"), escape(&attempt.pod));
-        let query = [
-            ("container", attempt.container.as_str()),
-            ("previous", if self.has_restarted(attempt) { "true" } else { "" }),
-            ("tailLines", &MAX_LOG_LINES.to_string()),
-        ];
-        let log = self.client.open_stream(&append_query(&path, &query)).await?;
+        let client = self.client.silence();
+        let source =
+            JobSource::open(&client, None, &self.snapshot.job, false, Patience::None).await?;
+        let tail_lines = Some(MAX_LOG_LINES);
+        let options = ReadOptions { merges_streams: true, tail_lines, ..ReadOptions::default() };
+        let mut output = source.read_output(attempt.clone().into(), Stage::Finished, options);
         let mut bytes = Vec::new();
-        let read = log.take(MAX_LOG_LINE_BYTES as u64).read_to_end(&mut bytes).await;
-        read.map_err(|error| Failure::Connection(error.to_string()))?;
-        let text = String::from_utf8_lossy(&bytes);
-        Ok(text.lines().map(str::to_owned).collect())
-    }
-
-    /// Returns whether the container of a failed attempt is running again.
-    fn has_restarted(&self, attempt: &Attempt) -> bool {
-        (self.snapshot.pods.iter())
-            .filter(|pod| pod.metadata.name.as_ref() == Some(&attempt.pod))
-            .flat_map(container_statuses)
-            .filter(|container| container.name == attempt.container)
-            .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
+        while bytes.len() < MAX_LOG_LINE_BYTES
+            && let Some(chunk) = output.next().await
+        {
+            match chunk {
+                Chunk::Data(_, data) => bytes.extend(data),
+                Chunk::Gap(gap) if gap.is_failure() => {
+                    return Err(Failure::usage(client.warnings().join("; ")));
+                }
+                _ => {}
+            }
+        }
+        Ok(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect())
     }
 
     fn path(&self, resource: &str) -> String {

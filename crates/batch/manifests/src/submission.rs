@@ -30,6 +30,7 @@ use piecework_jobs::{
     caller::Caller,
     collect::collects_files,
     fields::{is_command_job, is_job, reads_stdin, uses_host},
+    history::HistoryClient,
     limits::CLEANUP_TIMEOUT,
     manifest::{read_job, write_job},
     requests::decode,
@@ -46,8 +47,8 @@ use piecework_jobs::{
         ttl,
         upload::check_stored,
     },
-    sweep::Execution,
     sweep::SweepBase,
+    sweep::SweepRun,
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -74,6 +75,7 @@ pub struct Submission<'a> {
     request: &'a SubmitRequest,
     resources: Resources,
     is_on_kubernetes: bool,
+    history: Option<HistoryClient>,
     inputs: Vec<CreatedInput>,
     /// Set if the only Job keeps its files and records in a bucket.
     transfer: Option<TransferSettings<'a>>,
@@ -136,6 +138,7 @@ impl<'a> Submission<'a> {
             request,
             resources: Resources::discover(client).await?,
             is_on_kubernetes: !client.is_piecework().await?,
+            history: HistoryClient::discover(client).await?,
             inputs: Vec::new(),
             transfer: None,
             has_upload: upload.is_some(),
@@ -374,8 +377,9 @@ impl<'a> Submission<'a> {
             self.post(&job, "").await.map_err(|failure| self.describe_rejection(&job, failure))?;
         let mut created = CreatedJob::new(&self.resources, stored, original_ttl)?;
         created.is_on_kubernetes = self.is_on_kubernetes;
+        created.history = self.history.clone();
         let base = self.base.take().unwrap_or_default();
-        created.earlier = base.shares.into();
+        created.earlier = base.parts.into();
         if let Some(newest) = base.newest.filter(|_| !self.request.detach) {
             self.remove_replaced(&base.replaceable, &newest, reporter);
         }
@@ -392,11 +396,12 @@ impl<'a> Submission<'a> {
     }
 
     /// Deletes the downloaded files of the results in `earlier` that are being replaced.
-    fn remove_replaced(&self, paths: &[PathBuf], earlier: &Execution, reporter: &dyn Reporter) {
+    fn remove_replaced(&self, paths: &[PathBuf], earlier: &SweepRun, reporter: &dyn Reporter) {
         // A file that stays is reported as a conflict when its successor arrives.
         let removed = paths.iter().filter(|path| std::fs::remove_file(path).is_ok()).count();
         if removed > 0 {
-            let name = format_name(&earlier.job, &earlier.place.name, earlier.place.number);
+            let name =
+                format_name(&earlier.job, &earlier.continuation.name, earlier.continuation.number);
             let mut arguments = vec!["results", &name, "--dir", &name];
             if self.request.namespace != self.client.default_namespace() {
                 arguments.extend(["-n", &self.request.namespace]);

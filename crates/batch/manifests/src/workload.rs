@@ -339,9 +339,12 @@ impl Workload {
         self.decode_only_job().as_ref().is_some_and(fields::is_command_job)
     }
 
-    /// Returns whether the output of every Job is read from its records, and none from logs.
-    pub fn has_item_records(&self) -> bool {
-        self.jobs().all(|job| piecework_batch_api::items::has_item_records(&job))
+    /// Returns whether each Pod has only the container of a command.
+    pub fn has_only_commands(&self) -> bool {
+        self.jobs().all(|job| {
+            let init_containers = &piecework_jobs::access::pod_spec(&job).init_containers;
+            fields::is_plain_command(&job) && init_containers.as_ref().is_none_or(Vec::is_empty)
+        })
     }
 
     /// Returns whether a Job was built with `--host`.

@@ -84,7 +84,7 @@ mod watch;
 
 pub use crate::batch::{
     content::ContentOptions,
-    history::{HistoryMode, claim::HistoryClaim, jobs::build_record},
+    history::{HistoryMode, claim::HistoryClaim},
 };
 pub use admission::NodeLossTolerations;
 pub use authn::static_tokens::StaticTokens;

@@ -105,6 +105,17 @@ impl JobRecord {
     pub fn is_abandoned(&self) -> bool {
         self.outcome == JobOutcome::Interrupted && self.finished_at.is_none()
     }
+
+    /// Says what is missing from a record that [is abandoned](Self::is_abandoned).
+    pub fn describe_abandonment(&self) -> Option<String> {
+        self.is_abandoned().then(|| {
+            format!(
+                "the run of job/{} was killed; attempts that were in progress are missing until \
+                 the next `piecework run` or `rerun` stops and archives them",
+                self.metadata.name
+            )
+        })
+    }
 }
 
 /// The identity of a recorded Job. Several records can share a name, but not a UID.
@@ -218,6 +229,9 @@ pub struct Attempt {
     /// Whether the attempt was ended from outside, and counts as neither a success nor a failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub interrupted: bool,
+    /// Set if a reader has found the attempt in its Pod's status. Only the node has its output.
+    #[serde(skip)]
+    pub is_from_pod: bool,
     /// See [`crate::launcher::reports_checksum`].
     #[serde(skip)]
     pub reports_checksum: bool,
@@ -314,6 +328,13 @@ pub enum OutputState {
     Lost,
 }
 
+impl OutputState {
+    /// Returns whether the archive has the output, or at least its end.
+    pub fn is_stored(self) -> bool {
+        matches!(self, Self::Complete | Self::Truncated)
+    }
+}
+
 /// An attempt with its output, if that is small.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -323,6 +344,12 @@ pub struct AttemptEntry {
     /// Base64 of the zstd frames that hold the output in the CRI log format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inline_output: Option<String>,
+}
+
+impl From<Attempt> for AttemptEntry {
+    fn from(attempt: Attempt) -> Self {
+        Self { attempt, inline_output: None }
+    }
 }
 
 /// One page of a list. Also the body in which agents report attempts.

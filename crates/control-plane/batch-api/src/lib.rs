@@ -7,7 +7,8 @@
 //! |---|---|
 //! | Policies of a Job | [`extensions`], [`backoff_curve`], [`image_pin`], [`host_process`] |
 //! | Time limits | [`run_time`], [`time_limit`] |
-//! | Items and their results | [`items`], [`attempts`], [`sweep`], [`history`], [`statistics`] |
+//! | Items and their results | [`items`], [`attempts`], [`sweep`] |
+//! | The history | [`history`], [`job_record`], [`statistics`] |
 //! | Uploaded and collected files | [`files`] |
 //! | Commands on Kubernetes | [`launcher`], [`transfer`] |
 //! | Team servers | [`team`], [`usage`] |
@@ -21,6 +22,7 @@ pub mod history;
 pub mod host_process;
 pub mod image_pin;
 pub mod items;
+pub mod job_record;
 pub mod kinds;
 pub mod launcher;
 pub mod run_time;

@@ -30,7 +30,7 @@ pub fn uses_resume(job: &Job) -> bool {
     serde_json::from_str::<serde_json::Value>(text).is_ok_and(|found| found["resume"] == true)
 }
 
-/// The place of a Job in its sweep, and the items that it leaves to earlier Jobs.
+/// How a Job continues its sweep: its number, and the items that it leaves to earlier Jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Continuation {
@@ -68,7 +68,7 @@ impl Continuation {
         parsed.ok_or_else(|| InvalidValue::new("is set by `piecework rerun`: remove it"))
     }
 
-    /// Returns the place of any Job. One without reruns is a sweep of its own.
+    /// Returns the continuation of any Job. One without reruns is a sweep of its own.
     pub fn from_job(job: &Job) -> Self {
         let name = job.metadata.name.as_deref().unwrap_or_default();
         let is_rerun = find_annotation(job, RERUN_OF_ANNOTATION).is_some();

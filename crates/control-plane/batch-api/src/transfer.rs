@@ -22,9 +22,6 @@ pub const BUCKET_ANNOTATION: &str = "piecework.dev/bucket";
 /// On such a command: the key of its next rerun. Objects expire in any order, so only the Job itself
 /// can say that its results were superseded.
 pub const NEXT_RERUN_ANNOTATION: &str = "piecework.dev/next-rerun";
-/// The field of the discovery document `/apis` with which a client's own adapter says that it
-/// serves the history from a bucket. Its value is the URL.
-pub const BUCKET_DISCOVERY_FIELD: &str = "pieceworkBucket";
 /// The name of the init container, and of the volume that it fills.
 pub const INSTALLER: &str = "piecework-transfer";
 /// The init container's only argument.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
-    Blob, BlobStore, BlobStream, Digest, Error, Limits, Result, Tag,
+    Blob, BlobStore, BlobStream, Digest, Error, IDLE_TIMEOUT, Limits, Result, Tag,
     blobs::{collect, fail_when_idle, verify},
 };
 
@@ -26,7 +26,7 @@ pub const MISMATCH_REASON: &str = "ContentMismatch";
 pub const SHARED_NAMESPACE: &str = "kube-public";
 /// Keeps a request below the server's limit on bodies.
 const DIGESTS_PER_REQUEST: usize = 20_000;
-/// How long a request may neither send nor receive. An upload can wait for its turn.
+/// How long a write may neither send nor receive. An upload can wait for its turn.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A list of digests or tags.
@@ -150,9 +150,10 @@ impl ApiBlobs {
             return Err(Error::Invalid(format!("{namespace:?} is not a valid namespace")));
         }
         let uri = format!("/apis/piecework.dev/v1/namespaces/{namespace}/{path}");
+        let limit = if method == Method::GET { IDLE_TIMEOUT } else { RESPONSE_TIMEOUT };
         let request = Request::builder().method(method).uri(uri).body(body);
         let request = request.map_err(describe_failure)?;
-        let stall = async { while timeout(RESPONSE_TIMEOUT, progress.notified()).await.is_ok() {} };
+        let stall = async { while timeout(limit, progress.notified()).await.is_ok() {} };
         let response = tokio::select! {
             biased;
             response = self.client.send(request) => response.map_err(describe_failure)?,

@@ -2,7 +2,9 @@
 
 use piecework_client::untyped::{ApiClient, Silent, discovery::Resources};
 use piecework_history::AttemptQuery;
-use piecework_jobs::{output::readers::OutputOrder, submit::created::CreatedJob};
+use piecework_jobs::{
+    history::HistoryClient, output::reader::OutputOrder, submit::created::CreatedJob,
+};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
@@ -32,9 +34,11 @@ impl Simulation {
         }
         let client = self.connect_reader(false);
         let resources = Resources::discover(&client).await.map_err(harness_error)?;
-        let job = CreatedJob::new(&resources, stored, None).map_err(harness_error)?;
+        let mut job = CreatedJob::new(&resources, stored, None).map_err(harness_error)?;
+        let reader = self.connect_reader(true);
+        job.history = Some(HistoryClient::on_server(&reader));
         let order = Random::new(0, &job.uid, 0).pick(&[OutputOrder::Finished, OutputOrder::Input]);
-        let reader = tokio::spawn(readers::follow(self.connect_reader(true), job.clone(), order));
+        let reader = tokio::spawn(readers::follow(reader, job.clone(), order));
         self.commands.push(FollowedCommand { job, order, reader });
         Ok(())
     }

@@ -14,7 +14,7 @@ import { LogSearch } from "./search";
 import { downloadLog, useLogStream } from "./stream";
 
 export function LogViewer({ job, attempt }: { job: JobRow; attempt: Attempt }) {
-  const path = `${jobPath(job.namespace, job.uid)}/log`;
+  const path = `${jobPath(job.namespace, attempt.runUid ?? job.uid)}/log`;
   const active = isActive(attempt);
   const { buffer, status, notice, error } = useLogStream(path, attempt);
   const query = useQuery().get("search") ?? "";

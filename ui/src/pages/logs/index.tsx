@@ -94,7 +94,7 @@ function JobLogs({ job }: { job: JobRow }) {
 /** Lists attempts and selects one, which stays selected when newer ones push it off the list. */
 function useAttempts(job: JobRow, filter: AttemptFilter, requested: string | null) {
   const path = `${jobPath(job.namespace, job.uid)}/attempts`;
-  const listPath = withQuery(path, { ...filter, limit: MAX_ATTEMPTS });
+  const listPath = withQuery(path, { ...filter, limit: MAX_ATTEMPTS, earlier: true });
   const list = usePoll<AttemptList>(listPath, ATTEMPTS_POLL);
   const memory = useRef<{ key?: string; attempt?: Attempt }>({});
   const key = requested ?? listPath;

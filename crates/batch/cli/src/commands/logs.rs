@@ -53,10 +53,7 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
             *target = format!("job/{job}");
         }
     }
-    if options.job.is_set() {
-        return job_logs::print_selected(context, &options).await;
-    }
-    if job_logs::print_if_archived(context, &mut options).await? {
+    if Box::pin(job_logs::print(context, &mut options)).await? {
         return Ok(());
     }
     let resources = Resources::discover(&context.client).await?;

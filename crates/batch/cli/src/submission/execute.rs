@@ -197,6 +197,7 @@ async fn follow_jobs(
             return Ok(code);
         }
         report = blocker, if request.submit.is_ephemeral_server => {
+            follower.stop_reading();
             tokio::select! {
                 biased;
                 _ = interrupts.next() => {}

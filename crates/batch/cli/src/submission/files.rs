@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
+use piecework_client::untyped::{ApiClient, Failure, Reporter, object::SelectedObject};
 use piecework_jobs::{
     collect::{Downloader, FileFollower, choose_directory, collects_files},
     submit::created::CreatedJob,
@@ -15,7 +15,7 @@ use crate::{ServerFlags, output::progress_bar::show_progress};
 pub struct RunFiles {
     pub follower: FileFollower,
     /// Whether every item has been handled.
-    checked: Result<(), String>,
+    checked: Result<(), Failure>,
 }
 
 impl RunFiles {
@@ -28,17 +28,17 @@ impl RunFiles {
             let downloader = Downloader::new(client, job, directory).with_umask(umask);
             Self {
                 follower: FileFollower::start(client, created, downloader),
-                checked: Err("the download was interrupted".into()),
+                checked: Err(Failure::Incomplete("the download was interrupted".into())),
             }
         })
     }
 
-    /// Downloads the remaining files.
-    pub async fn finish(&mut self, client: &ApiClient, progress: &Progress) {
+    /// Downloads the remaining files, of all items if the Job `has_ended`.
+    pub async fn finish(&mut self, client: &ApiClient, has_ended: bool, progress: &Progress) {
         let show = |text: String| progress.report_progress(&text);
         let downloader = self.follower.downloader.clone();
-        let result = show_progress(&downloader, self.follower.finish(client), show).await;
-        self.checked = result.map_err(|failure| failure.to_string());
+        self.checked =
+            show_progress(&downloader, self.follower.finish(client, has_ended), show).await;
     }
 
     /// Prints the summary and the problems, and returns whether all files are in place.
@@ -52,9 +52,11 @@ impl RunFiles {
     ) -> bool {
         let downloader = &self.follower.downloader;
         progress.inform(&downloader.summarize());
-        let whole = downloader.ensure_whole().map_err(|failure| failure.to_string());
-        let problems = Vec::from_iter(whole.err().into_iter().chain(self.checked.clone().err()));
-        problems.iter().for_each(|problem| progress.print_note(problem));
+        let whole = downloader.ensure_whole();
+        let problems = Vec::from_iter(
+            [&whole, &self.checked].into_iter().filter_map(|one| one.as_ref().err()),
+        );
+        problems.iter().for_each(|problem| progress.print_note(&problem.to_string()));
         match &request.scratch_history {
             None if !problems.is_empty() => {
                 let reader = request.suggest_results(client, job);

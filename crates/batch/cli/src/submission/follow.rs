@@ -2,13 +2,14 @@
 //!
 //! Success and failure come from the Job's conditions, not from the state of its Pods.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Event, Node, Pod},
 };
+use kube::ResourceExt;
 use piecework_api::{
     duration::format_human,
     reserved::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON},
@@ -17,7 +18,6 @@ use piecework_batch_api::{
     attempts::derive_attempts,
     extensions::{DEPENDENCIES_MET_CONDITION, Notice},
     history::JobOutcome,
-    items::ItemIndexes,
     launcher,
     sweep::{Continuation, SweepStatus},
     team::WAITING_FOR_ACCOUNT_REASON,
@@ -39,17 +39,17 @@ use piecework_jobs::{
     fields::{
         find_program, has_terminal, is_command_job, is_single_command, owns, reads_stdin, uses_host,
     },
-    history::{HistoryClient, identify_record},
+    history::identify_record,
     image::ImageVersions,
-    limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
+    limits::CLEANUP_TIMEOUT,
     output::{
-        checksum::UNVERIFIED_WARNING, line_writer::LogItem, missing::MissingOutput,
-        readers::LogReaders,
+        missing::MissingOutput,
+        run::{RunEvent, RunOutput},
     },
     requests::{decode, list_typed},
     status::{
         ProblemKey, count_items, describe_startup_problems, determine_outcome, find_main_state,
-        format_summary, is_false_success, to_count,
+        format_summary, is_false_success,
     },
     submit::{
         created::CreatedJob,
@@ -84,8 +84,9 @@ struct FollowedJob {
     /// The last status line printed for this Job.
     last_status_line: String,
     outcome: Option<JobOutcome>,
-    /// The items whose output is missing or not whole.
-    missing: Vec<u32>,
+    missing: MissingOutput,
+    /// The UIDs of its Pods.
+    pods: BTreeSet<String>,
     images: ImageVersions,
     files: Option<RunFiles>,
 }
@@ -93,21 +94,12 @@ struct FollowedJob {
 impl FollowedJob {
     /// Returns whether the whole sweep is complete, including any items outside this Job.
     fn is_complete(&self) -> bool {
-        let place = Continuation::from_job(&self.job);
-        self.outcome.is_some_and(|own| place.combine_outcome(own) == JobOutcome::Complete)
+        let continuation = Continuation::from_job(&self.job);
+        self.outcome.is_some_and(|own| continuation.combine_outcome(own) == JobOutcome::Complete)
     }
 
     fn note_image(&mut self, pod: &Pod) {
         derive_attempts(pod).iter().for_each(|found| self.images.add(&self.job, &found.attempt));
-    }
-
-    fn ensure_whole(&self, client: &ApiClient) -> Result<(), Failure> {
-        let is_indexed = ItemIndexes::from_job(&self.job).is_some();
-        let mut missing = MissingOutput::default();
-        for &index in &self.missing {
-            missing.add_lost(is_indexed.then_some(index), "is missing or partial");
-        }
-        missing.ensure_empty(client, &self.job)
     }
 }
 
@@ -116,7 +108,7 @@ pub struct JobFollower {
     client: ApiClient,
     jobs: Vec<FollowedJob>,
     changes: WatchUpdates,
-    logs: LogReaders,
+    output: RunOutput,
     request: RunRequest,
     is_interactive: bool,
     is_output_incomplete: bool,
@@ -142,13 +134,14 @@ impl JobFollower {
                     job: created.job.clone(),
                     last_status_line: String::new(),
                     outcome: None,
-                    missing: Vec::new(),
+                    missing: MissingOutput::default(),
+                    pods: BTreeSet::new(),
                     images: ImageVersions::default(),
                     files: RunFiles::start(&context.client, request, created),
                 })
                 .collect(),
             changes: watch_jobs(&context.client, jobs),
-            logs: LogReaders::new(
+            output: RunOutput::start(
                 &context.client,
                 jobs,
                 request.output.prefix,
@@ -173,7 +166,9 @@ impl JobFollower {
         if self.jobs.iter().any(|job| reads_stdin(&job.job)) {
             self.hide_spinner(progress);
         }
-        while !self.has_finished() && (self.missing_program.is_none() || self.logs.is_live()) {
+        while !self.has_finished()
+            && (self.missing_program.is_none() || self.output.is_unbuffered())
+        {
             progress.wait_for_capacity().await?;
             if self.should_report_nodes {
                 let nodes = list_typed::<Node>(&self.client, &cluster_path::<Node>()).await;
@@ -182,8 +177,7 @@ impl JobFollower {
                 self.should_report_nodes = false;
             }
             // Keep a noisy container from starving status updates.
-            let has_capacity = self.logs.has_capacity();
-            let changes_due = has_capacity && chunks >= LOG_BATCH_CHUNKS;
+            let changes_due = chunks >= LOG_BATCH_CHUNKS;
             if changes_due {
                 chunks = 0;
             }
@@ -194,16 +188,14 @@ impl JobFollower {
             tokio::select! {
                 biased;
                 // Prefer log lines, because they precede the update that finishes the Job.
-                item = self.logs.next() => {
+                event = self.output.next() => {
                     chunks += 1;
-                    self.print_item(item, progress);
+                    self.print_event(event, progress);
                 }
-                change = self.changes.next(), if has_capacity => {
-                    self.handle_change(change, progress)?
-                }
+                change = self.changes.next() => self.handle_change(change, progress)?,
                 () = progress.wait_for_failure() => {}
-                // The records show that the Job has ended, so its watch is on a dead connection.
-                () = sleep(CLEANUP_TIMEOUT), if self.has_read_all_records() => {
+                // The rows show that the Job has ended, so its watch is on a dead connection.
+                () = sleep(CLEANUP_TIMEOUT), if self.has_read_everything() => {
                     let jobs = Vec::from_iter(self.jobs.iter().map(|job| job.created.clone()));
                     self.changes = watch_jobs(&self.client, &jobs);
                 }
@@ -212,9 +204,8 @@ impl JobFollower {
         Ok(())
     }
 
-    fn has_read_all_records(&self) -> bool {
-        !self.logs.is_reading_records()
-            && self.jobs.iter().all(|job| job.created.has_records && !has_terminal(&job.job))
+    fn has_read_everything(&self) -> bool {
+        self.output.has_finished() && !self.jobs.iter().any(|job| has_terminal(&job.job))
     }
 
     /// Returns whether every Job has an outcome.
@@ -239,52 +230,39 @@ impl JobFollower {
         update.map(|update| self.apply_update(index, update, progress))
     }
 
-    fn print_item(&mut self, item: LogItem, progress: &Progress) {
-        if self.logs.is_live() {
+    fn print_event(&mut self, event: RunEvent, progress: &Progress) {
+        if self.output.is_unbuffered() {
             self.hide_spinner(progress);
         }
-        match item {
-            LogItem::Output(OutputStream::Stdout, bytes) => progress.write_output(bytes),
-            LogItem::Output(OutputStream::Stderr, bytes) => progress.write_error_output(bytes),
-            LogItem::Incomplete(message) => {
+        match event {
+            RunEvent::Output(OutputStream::Stdout, bytes) => progress.write_output(bytes),
+            RunEvent::Output(OutputStream::Stderr, bytes) => progress.write_error_output(bytes),
+            RunEvent::Notice(message) => progress.inform(&message),
+            RunEvent::Stopped(item) => self.stopped_items.push(neutralize(&item)),
+            RunEvent::Finished(job, Ok(missing)) => {
+                self.is_output_incomplete |= !missing.is_empty();
+                self.jobs[job].missing = missing;
+            }
+            RunEvent::Finished(_, Err(failure)) => {
                 self.is_output_incomplete = true;
-                progress.print_note(&message);
+                progress.print_note(&format!("cannot read the results: {failure}"));
             }
-            LogItem::Notice(message) => progress.inform(&message),
-            LogItem::Stopped(item) => self.stopped_items.push(neutralize(&item)),
-            LogItem::Missing(job, items) => {
-                self.is_output_incomplete |= !items.is_empty();
-                self.jobs[job].missing.extend(items);
-            }
-            LogItem::Activity | LogItem::Ended | LogItem::RecordsEnded | LogItem::Collated => {}
         }
     }
 
-    /// Handles the next log item or Pod update, while the Jobs are being deleted.
-    pub async fn print_next(&mut self, progress: &mut Progress) -> Result<(), Failure> {
-        progress.wait_for_capacity().await?;
-        tokio::select! {
-            biased;
-            item = self.logs.next() => self.print_item(item, progress),
-            Some((index, update)) = self.changes.next() => {
-                if let Ok(update @ WatchUpdate::Pod(_)) = update {
-                    self.apply_update(index, update, progress);
-                }
-            }
+    /// Prints until the readers have reached the end of their Jobs, or stdout fails.
+    pub async fn print_remaining(&mut self, progress: &mut Progress) -> Result<(), Failure> {
+        while !self.output.has_finished() {
+            progress.wait_for_capacity().await?;
+            let event = self.output.next().await;
+            self.print_event(event, progress);
         }
         Ok(())
     }
 
-    /// Prints until all Pods are gone and their logs have ended, or stdout fails.
-    pub async fn print_remaining(&mut self, progress: &mut Progress) {
-        while self.logs.has_pods() || !self.logs.is_idle() {
-            if !self.logs.has_pods() {
-                self.logs.stop_observing();
-            }
-            if self.print_next(progress).await.is_err() {
-                return;
-            }
-        }
+    /// Makes the readers end with what exists now, for Jobs that cannot finish.
+    pub fn stop_reading(&self) {
+        self.output.stop();
     }
 
     fn apply_update(&mut self, index: usize, update: WatchUpdate, progress: &mut Progress) {
@@ -299,10 +277,6 @@ impl JobFollower {
                 };
                 if let Some(current) = change.into_existing().into_iter().find(is_same) {
                     job.outcome = determine_outcome(&current).map(|(outcome, _)| outcome);
-                    self.logs.observe_job(&current);
-                    if let Some(files) = &job.files {
-                        files.follower.observe_job(&current);
-                    }
                     job.job = current;
                 } else if is_deleted && job.outcome.is_none() {
                     job.outcome = Some(JobOutcome::Interrupted);
@@ -315,13 +289,12 @@ impl JobFollower {
             WatchUpdate::Warning(events) => {
                 events.iter().for_each(|event| self.report_warning(event, progress))
             }
-            WatchUpdate::Pod(Update::Listed(pods)) => {
-                self.observe_pods(index, pods, None, progress)
-            }
-            WatchUpdate::Pod(Update::Changed(pod)) => self.observe_pod(index, &pod, progress),
             WatchUpdate::Pod(Update::Deleted(pod)) => {
                 self.observe_pod(index, &pod, progress);
-                self.logs.forget(index, &pod);
+                self.jobs[index].pods.remove(&pod.uid().unwrap_or_default());
+            }
+            WatchUpdate::Pod(update) => {
+                update.into_existing().iter().for_each(|pod| self.observe_pod(index, pod, progress))
             }
         }
     }
@@ -397,7 +370,7 @@ impl JobFollower {
             }
             _ => return,
         };
-        if let Some(index) = self.logs.find_job(uid) {
+        if let Some(index) = self.jobs.iter().position(|job| job.pods.contains(uid)) {
             let subject = self.jobs[index].created.describe_pod(name);
             self.report_once(
                 index,
@@ -408,29 +381,10 @@ impl JobFollower {
         }
     }
 
-    fn observe_pods(
-        &mut self,
-        index: usize,
-        mut pods: Vec<Pod>,
-        final_count: Option<u64>,
-        progress: &Progress,
-    ) {
-        pods.retain(|pod| owns(&self.jobs[index].job, pod));
-        pods.iter().for_each(|pod| self.jobs[index].note_image(pod));
-        self.logs.observe_all(index, &pods, final_count);
-        for pod in &pods {
-            self.report_startup_problems(index, pod, progress);
-            self.report_false_success(index, pod, progress);
-        }
-    }
-
     fn observe_pod(&mut self, index: usize, pod: &Pod, progress: &Progress) {
         if owns(&self.jobs[index].job, pod) {
             self.jobs[index].note_image(pod);
-            self.logs.observe(index, pod);
-            if let Some(files) = &self.jobs[index].files {
-                files.follower.observe_pod(pod);
-            }
+            self.jobs[index].pods.extend(pod.uid());
             self.report_startup_problems(index, pod, progress);
             self.report_false_success(index, pod, progress);
         }
@@ -491,52 +445,22 @@ impl JobFollower {
     /// Prints the remaining logs after the Jobs have finished.
     pub async fn drain(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         for index in 0..self.jobs.len() {
-            // Best effort: the Pods may already be deleted.
-            let created = &self.jobs[index].created;
-            let limit = if created.has_records { CLEANUP_TIMEOUT } else { Duration::MAX };
-            if let Ok(Ok(pods)) = timeout(limit, created.list_pods(&self.client, "")).await {
-                let job = &self.jobs[index];
-                let status = job_status(&job.job);
-                let counted = match job.outcome {
-                    // Its last status may not have been observed.
-                    Some(JobOutcome::Interrupted) => u64::MAX,
-                    _ => to_count(status.succeeded) + to_count(status.failed),
-                };
-                self.observe_pods(index, pods, Some(counted), progress);
-            }
-            self.logs.verify(index, &self.jobs[index].job);
-        }
-        self.logs.stop_observing();
-        // Use an idle timeout, so that slow readers still get all output. For a deleted Job use a
-        // fixed deadline, because orphaned Pods may keep running.
-        let deleted =
-            self.jobs.iter().any(|job| matches!(job.outcome, Some(JobOutcome::Interrupted)));
-        let mut start = tokio::time::Instant::now();
-        while !self.logs.is_idle() {
-            progress.wait_for_capacity().await?;
-            let since = if deleted { start } else { tokio::time::Instant::now() };
-            match tokio::time::timeout_at(since + LOG_DRAIN_TIMEOUT, self.logs.next()).await {
-                Ok(item) => self.print_item(item, progress),
-                Err(_) if self.logs.is_reading_records() => start = tokio::time::Instant::now(),
-                Err(_) if self.logs.abandon_readers() => start = tokio::time::Instant::now(),
-                Err(_) => {
-                    self.is_output_incomplete = true;
-                    progress.print_note(&format!(
-                        "timed out after {}s waiting for the remaining logs; \
-                         the output may be incomplete",
-                        LOG_DRAIN_TIMEOUT.as_secs()
-                    ));
-                    break;
-                }
+            // The watch may not have shown the last state of each Pod. They may be gone, too.
+            let listing = self.jobs[index].created.list_pods(&self.client, "");
+            if let Ok(Ok(pods)) = timeout(CLEANUP_TIMEOUT, listing).await {
+                pods.iter().for_each(|pod| self.observe_pod(index, pod, progress));
             }
         }
+        self.print_remaining(progress).await?;
         progress.flush().await
     }
 
     /// Downloads the remaining collected files after the Jobs have ended.
     pub async fn download_files(&mut self, progress: &Progress) {
-        for files in self.jobs.iter_mut().filter_map(|job| job.files.as_mut()) {
-            files.finish(&self.client, progress).await;
+        for FollowedJob { files, outcome, .. } in &mut self.jobs {
+            if let Some(files) = files {
+                files.finish(&self.client, outcome.is_some(), progress).await;
+            }
         }
     }
 
@@ -589,14 +513,9 @@ impl JobFollower {
             if let Some(warning) = job.images.describe_mixture(&job.job) {
                 progress.print_note(&warning);
             }
-            if let Err(failure) = job.ensure_whole(&self.client) {
+            if let Err(failure) = job.missing.clone().ensure_empty(&self.client, &job.job) {
                 progress.print_note(&failure.to_string());
             }
-        }
-        let mut jobs = self.jobs.iter().enumerate();
-        if jobs.any(|(index, job)| job.created.is_on_kubernetes && self.logs.lacks_checksum(index))
-        {
-            progress.print_note(UNVERIFIED_WARNING);
         }
         let has_all_files = self.report_files(progress);
         let reader = self.suggest_reader();
@@ -604,7 +523,7 @@ impl JobFollower {
             progress.print_note(&format!("error: the output is incomplete; try `{reader}`"));
             return FAILED;
         }
-        if self.logs.has_repeated_stdout() && !self.request.output.line_buffer {
+        if self.output.has_repeated_stdout() && !self.request.output.line_buffer {
             let problem =
                 format!("stdout has several attempts; `{reader}` prints the successful one");
             progress.print_note(&format!("error: {problem}"));
@@ -649,16 +568,14 @@ impl JobFollower {
         if self.request.scratch_history.is_some() {
             return;
         }
-        let discovering = timeout(CLEANUP_TIMEOUT, HistoryClient::discover(&self.client));
-        let Ok(Ok(history)) = discovering.await else { return };
         for FollowedJob { created, job, .. } in &self.jobs {
-            if history.is_none() && !keeps_job(created) {
+            if created.history.is_none() && !keeps_job(created) {
                 continue;
             }
             let object = &created.object;
             let mut job = job.clone();
             let counting = async {
-                match &history {
+                match &created.history {
                     Some(history) if history.covers(&created.job) => {
                         let record = identify_record(&object.namespace, &created.uid);
                         add_archived_successes(history, &record, &mut job).await.map(drop)

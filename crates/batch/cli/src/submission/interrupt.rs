@@ -14,7 +14,7 @@ use piecework_jobs::{
     limits::CLEANUP_TIMEOUT,
     submit::{
         created::CreatedJob,
-        stop::{force_delete_pods, keeps_job, stop_jobs_and_wait},
+        stop::{force_delete_pods, stop_jobs_and_wait},
     },
 };
 use piecework_manifests::error::{CLOSED_PIPE, INTERRUPTED};
@@ -75,12 +75,7 @@ pub async fn stop(
             never = keep_printing(follower.as_mut(), progress) => match never {},
         };
         if let Some(follower) = follower.as_mut().filter(|_| signal.is_some()) {
-            let printing = async {
-                match jobs.iter().any(keeps_job) {
-                    true => drop(follower.drain(progress).await),
-                    false => follower.print_remaining(progress).await,
-                }
-            };
+            let printing = follower.print_remaining(progress);
             if timeout(INTERRUPTED_OUTPUT_TIMEOUT, printing).await.is_err() {
                 let reader = follower.suggest_reader();
                 progress.print_note(&format!("not all logs were printed; try `{reader}`"));
@@ -119,7 +114,7 @@ pub async fn stop(
 async fn keep_printing(follower: Option<&mut JobFollower>, progress: &mut Progress) -> Infallible {
     if let Some(follower) = follower {
         // A closed stdout must not stop the deletion.
-        while follower.print_next(progress).await.is_ok() {}
+        let _ = follower.print_remaining(progress).await;
     }
     pending().await
 }

@@ -24,7 +24,7 @@ use execute::submit_and_follow;
 use futures::{Stream, StreamExt, future::LocalBoxFuture, stream};
 use nix::sys::signal::Signal;
 use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
-use piecework_jobs::{output::readers::OutputOrder, submit::request::SubmitRequest};
+use piecework_jobs::{output::reader::OutputOrder, submit::request::SubmitRequest};
 use piecework_manifests::{
     error::{COMPLETE, FAILED, INTERRUPTED, RunError},
     submission::Submission,

@@ -120,7 +120,10 @@ async fn extends_and_restores_short_ttl() {
         1,
     );
     let controller = async {
-        assert_eq!(wait_for_job(&harness).await["spec"]["ttlSecondsAfterFinished"], 3600);
+        let job = wait_for_job(&harness).await;
+        assert_eq!(job["spec"]["ttlSecondsAfterFinished"], 3600);
+        harness.create_pod(&job, "pi-1").await;
+        harness.set_pod_status("pi-1", "Succeeded", terminated(0)).await;
         harness.set_job_status("pi", TestServer::completed_status()).await;
     };
     let (output, ()) = tokio::join!(

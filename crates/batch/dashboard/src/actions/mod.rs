@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use piecework_client::untyped::{ApiClient, Reporter};
 use serde::Serialize;
 
-use crate::{ApiError, Gateway, gateway::run_on_thread};
+use crate::{ApiError, Gateway, blocking::run_on_thread};
 
 /// Returns the routes of all actions.
 pub fn routes() -> Router<Gateway> {

@@ -23,6 +23,7 @@ use super::{
     job_ref::{self, ResolvedJob},
     live_attempts::{AttemptState, MAX_PODS, ObservedAttempt, PodSample, UNFINISHED, sample_pods},
     phases::{Phase, build_phases, find_back_off_start, remove_shared_phases},
+    runs::find_earlier_items,
 };
 use crate::{ApiError, Gateway};
 
@@ -41,6 +42,9 @@ struct AttemptQuery {
     #[serde(default)]
     failed: bool,
     limit: Option<usize>,
+    /// Adds the attempts of the items that this run leaves to earlier ones.
+    #[serde(default)]
+    earlier: bool,
 }
 
 /// GET /namespaces/NAMESPACE/jobs/JOB/attempts, live and archived, newest first.
@@ -58,6 +62,9 @@ pub(crate) struct AttemptList {
 #[cfg_attr(test, derive(ts_rs::TS), ts(rename = "Attempt", optional_fields))]
 struct AttemptRow {
     id: String,
+    /// Set if the attempt belongs to an earlier run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run_uid: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,8 +107,7 @@ async fn list_attempts(
     let mut job = job_ref::resolve(&gateway, &namespace, &reference).await?;
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
     let pod = query.pod.filter(|name| !name.is_empty());
-    let filter =
-        AttemptFilter { index: query.index, pod, failed: query.failed, ..Default::default() };
+    let filter = AttemptFilter { index: query.index, pod, failed: query.failed };
     let mut warnings = Vec::from_iter(describe_dropped(&job));
 
     // Pods come first, because an attempt is archived before its Pod shows that it has finished.
@@ -139,7 +145,8 @@ async fn list_attempts(
     let parameters = Parameters::from_job(&job.job);
     let has_batches = BatchSize::from_job(&job.job).is_some();
     // Without indexes, a Pod's predecessor is known only if Pods run one at a time.
-    let is_serial = !filter.failed && job.job.spec.is_some_and(|spec| spec.parallelism == Some(1));
+    let is_serial =
+        !filter.failed && job.job.spec.as_ref().is_some_and(|spec| spec.parallelism == Some(1));
     let rows = select(&attempts, limit).map(|observed| {
         let attempt = &observed.attempt;
         let earlier = finished.get(&attempt.index).map(Vec::as_slice).unwrap_or_default();
@@ -150,7 +157,40 @@ async fn list_attempts(
         }
         build_row(observed, phases, &parameters)
     });
-    Ok(Json(AttemptList { attempts: rows.collect(), has_more, warnings }))
+    let mut list = AttemptList { attempts: rows.collect(), has_more, warnings };
+    if query.earlier && filter.index.is_none() {
+        add_earlier_attempts(&gateway, &job, &filter, limit, &mut list).await?;
+    }
+    Ok(Json(list))
+}
+
+/// Fills the list up to `limit` with attempts of earlier runs, under the indexes of the sweep.
+async fn add_earlier_attempts(
+    gateway: &Gateway,
+    job: &ResolvedJob,
+    filter: &AttemptFilter,
+    limit: usize,
+    list: &mut AttemptList,
+) -> Result<(), ApiError> {
+    let Some((history, _)) = &job.archive else { return Ok(()) };
+    let earlier = find_earlier_items(gateway, &job.summarize()).await?;
+    for part in earlier.parts.iter().filter(|part| !part.indexes.is_empty()) {
+        let run = &part.run;
+        let page = history.list_newest_attempts(&run.identify_record(), filter, limit).await?;
+        list.has_more |= page.metadata.continue_token.is_some();
+        let indexes = part.map_own_indexes();
+        let parameters = Parameters::from_job(&run.job);
+        for entry in page.items {
+            let Some(index) = indexes.get(&entry.attempt.index.unwrap_or(0)) else { continue };
+            let observed = ObservedAttempt::from_finished(entry.attempt);
+            let row = build_row(&observed, build_phases(&observed, None), &parameters);
+            let run_uid = Some(run.uid().to_owned());
+            list.attempts.push(AttemptRow { index: row.index.map(|_| *index), run_uid, ..row });
+        }
+    }
+    list.has_more |= list.attempts.len() > limit;
+    list.attempts.truncate(limit);
+    Ok(())
 }
 
 /// Returns a warning if retention has removed attempts of the Job.
@@ -206,7 +246,7 @@ async fn read_archived(
 /// Finds pulls in progress in Events, because a Pod's status does not show them. Without Events,
 /// the time counts as starting until the attempt is archived.
 async fn add_pull_starts(client: &ApiClient, namespace: &str, attempts: &mut [ObservedAttempt]) {
-    let may_be_pulling = |ObservedAttempt { attempt, state, .. }: &ObservedAttempt| {
+    let may_be_pulling = |ObservedAttempt { attempt, state }: &ObservedAttempt| {
         *state == AttemptState::Waiting
             && attempt.restart == 0
             && attempt.accepted_at.is_some()
@@ -241,7 +281,7 @@ fn merge(live: Vec<ObservedAttempt>, archived: Vec<Attempt>) -> Vec<ObservedAtte
         by_id.insert(observed.attempt.id(), observed);
     }
     let mut attempts: Vec<_> = by_id.into_values().collect();
-    attempts.sort_by_key(|ObservedAttempt { attempt, state, .. }| {
+    attempts.sort_by_key(|ObservedAttempt { attempt, state }| {
         let (group, time) = match state {
             AttemptState::Waiting => (0, Some(attempt.created_at)),
             AttemptState::Running => (1, attempt.started_at),
@@ -267,6 +307,7 @@ fn build_row(
     let attempt = observed.attempt.clone();
     AttemptRow {
         id: attempt.id(),
+        run_uid: None,
         index: attempt.index,
         input: attempt.input.map(|input| parameters.describe(&input)),
         pod: attempt.pod,
@@ -293,7 +334,6 @@ mod tests {
         let live = (0..10).map(|index| ObservedAttempt {
             attempt: build(index),
             state: if index < 2 { Running } else { Waiting },
-            is_previous: false,
         });
         let attempts = merge(live.collect(), vec![build(0)]);
         let states: Vec<_> = select(&attempts, 4).map(|observed| observed.state).collect();

@@ -8,22 +8,21 @@ use axum::{
     routing::get,
 };
 use futures::TryStreamExt;
-use jiff::Timestamp;
 use piecework_batch_api::{
-    history::{ContainerRole, JobOutcome},
-    items::{ItemChanges, ItemIndexes, Parameters, has_item_records},
+    history::{Attempt, ContainerRole, JobOutcome},
+    items::{self, ItemIndexes, ItemOutcome, Parameters},
 };
 use piecework_explain::text::count;
-use piecework_jobs::{history::AttemptFilter, results::fields::SortKey};
-use piecework_reconcile::{job::conditions, ownership};
+use piecework_jobs::{history::AttemptFilter, results::fields::SortKey, source::JobSource};
+use piecework_reconcile::ownership;
 use serde::{Deserialize, Serialize};
 
 use super::{
     attempts::read_live,
     job_ref::{self, ResolvedJob},
     job_row::JobRow,
-    live_attempts::{AttemptState, ObservedAttempt},
-    result_fields::{FieldColumn, FieldTable, find_fields},
+    live_attempts::AttemptState,
+    result_fields::{FieldColumn, FieldTable, ItemKey, find_fields},
     runs::find_earlier_items,
     warnings::Warnings,
 };
@@ -31,9 +30,6 @@ use crate::{ApiError, Gateway};
 
 const PAGE_ITEMS: usize = 20;
 const MAX_ITEMS: usize = 200_000;
-
-/// The index of an item, or else the name of its Pod.
-pub(super) type ItemKey = Result<u32, String>;
 
 /// Returns the route of a Job's items.
 pub fn routes() -> Router<Gateway> {
@@ -125,24 +121,6 @@ pub struct ItemTable {
     warnings: Vec<String>,
 }
 
-/// Orders the attempts of an item. The highest one gives its row.
-#[derive(PartialEq, PartialOrd)]
-struct Precedence {
-    is_counted_success: bool,
-    pod_created_at: Timestamp,
-    restart: u32,
-    has_failed: bool,
-    is_finished: bool,
-}
-
-struct TableBuilder {
-    parameters: Parameters,
-    completed: ItemIndexes,
-    failed: ItemIndexes,
-    is_active: bool,
-    rows: BTreeMap<ItemKey, (Precedence, ItemRow)>,
-}
-
 async fn list_items(
     State(gateway): State<Gateway>,
     Path((namespace, reference)): Path<(String, String)>,
@@ -158,12 +136,23 @@ async fn list_items(
         ownership::uid(&job.job.metadata),
         ended.map(|record| (&record.totals, &job.job.metadata.resource_version))
     );
-    let table = match ended.and_then(|_| gateway.caches.items.reuse(&key)) {
+    let table = match ended.and_then(|_| gateway.caches.throttle::<ItemTable>().reuse(&key)) {
         Some(table) => table,
-        None => gateway.caches.items.start(key, read_table(gateway.clone(), job)).wait().await?,
+        None => {
+            gateway
+                .caches
+                .throttle::<ItemTable>()
+                .start(key, read_table(gateway.clone(), job))
+                .wait()
+                .await?
+        }
     };
     let read = read_earlier_table(gateway.clone(), run.clone());
-    let earlier = gateway.caches.items.read_once(format!("{}/earlier", run.uid), read).await?;
+    let earlier = gateway
+        .caches
+        .throttle::<ItemTable>()
+        .read_once(format!("{}/earlier", run.uid), read)
+        .await?;
     let mut warnings = Warnings([&table.warnings[..], &earlier.warnings[..]].concat());
     let fields = warnings.recover("the results", find_fields(&gateway, run.clone()).await);
     warnings.0.extend(fields.describe_gap(&run));
@@ -174,20 +163,20 @@ async fn list_items(
 async fn read_earlier_table(gateway: Gateway, run: JobRow) -> Result<ItemTable, ApiError> {
     let mut table = ItemTable::default();
     let earlier = find_earlier_items(&gateway, &run).await?;
-    for share in &earlier.shares {
+    for part in &earlier.parts {
         let is_superseded =
-            share.indexes.is_empty() && ItemIndexes::from_job(&share.execution.job).is_some();
+            part.indexes.is_empty() && ItemIndexes::from_job(&part.run.job).is_some();
         if is_superseded || run.other_items == 0 || table.rows.len() > MAX_ITEMS {
             continue;
         }
-        let job = job_ref::resolve(&gateway, &run.namespace, share.execution.uid()).await?;
+        let job = job_ref::resolve(&gateway, &run.namespace, part.run.uid()).await?;
         let rows = read_table(gateway.clone(), job).await?.rows;
         let indexes: BTreeMap<_, _> =
-            share.indexes.iter().map(|index| (share.find_own_index(index), index)).collect();
+            part.indexes.iter().map(|index| (part.find_own_index(index), index)).collect();
         table.rows.extend(rows.into_iter().filter_map(|row| match row.index {
             Some(own) => Some(ItemRow { index: Some(*indexes.get(&own)?), ..row }),
             None if row.state == AttemptState::Succeeded => {
-                Some(ItemRow { run_uid: Some(share.execution.uid().to_owned()), ..row })
+                Some(ItemRow { run_uid: Some(part.run.uid().to_owned()), ..row })
             }
             None => None,
         }));
@@ -200,108 +189,69 @@ async fn read_earlier_table(gateway: Gateway, run: JobRow) -> Result<ItemTable, 
 }
 
 async fn read_table(gateway: Gateway, job: ResolvedJob) -> Result<ItemTable, ApiError> {
-    let mut builder = TableBuilder {
-        parameters: Parameters::from_job(&job.job),
-        completed: ItemIndexes::completed(&job.job),
-        failed: ItemIndexes::failed(&job.job),
-        is_active: !job.archived && !conditions::is_finished(&job.job),
-        rows: BTreeMap::new(),
-    };
     let client = gateway.api();
-    let filter = AttemptFilter::default();
+    let source = job.open_source(&client).await?;
     let mut warnings = Vec::new();
-    match read_live(&client, &job, &filter).await {
-        Ok(live) => live.attempts.into_iter().for_each(|observed| builder.add(observed)),
-        Err(failure) => warnings.push(format!("Running items are missing: {failure}")),
+    let mut rows = BTreeMap::new();
+    for row in read_rows(&source).await? {
+        let Some(entry) = row.find_chosen() else { continue };
+        let state = match row.outcome {
+            ItemOutcome::Succeeded => AttemptState::Succeeded,
+            ItemOutcome::Failed | ItemOutcome::Cancelled => AttemptState::Failed,
+            ItemOutcome::Pending if entry.attempt.has_succeeded() => AttemptState::Succeeded,
+            ItemOutcome::Pending => AttemptState::Waiting,
+            ItemOutcome::Stopped | ItemOutcome::NotStarted => AttemptState::Stopped,
+        };
+        let row = ItemRow::new(entry.attempt.clone(), state, true, &source.parameters);
+        rows.insert(row.to_key(), row);
     }
-    if let Some((history, record)) = job.archive.as_ref().filter(|_| has_item_records(&job.job)) {
-        let mut changes = ItemChanges { has_more: true, ..ItemChanges::default() };
-        while changes.has_more && builder.rows.len() <= MAX_ITEMS {
-            changes = history.watch_items(record, &changes.cursor, false).await?;
-            for entry in changes.items.iter().filter_map(|row| row.find_chosen()) {
-                builder.add(ObservedAttempt::from_finished(entry.attempt.clone()));
+    match read_live(&client, &job, &AttemptFilter::default()).await {
+        Ok(live) => {
+            for observed in live.attempts.into_iter().filter(|observed| !observed.is_finished()) {
+                let is_main = observed.attempt.container_role == ContainerRole::Main;
+                let row = ItemRow::new(observed.attempt, observed.state, false, &source.parameters);
+                let has_succeeded = |known: &ItemRow| known.state == AttemptState::Succeeded;
+                if is_main && !rows.get(&row.to_key()).is_some_and(has_succeeded) {
+                    rows.insert(row.to_key(), row);
+                }
             }
         }
-    } else if let Some((history, record)) = &job.archive {
-        let mut attempts = history.list_attempts(record, &filter);
-        while builder.rows.len() <= MAX_ITEMS
-            && let Some(entry) = attempts.try_next().await?
-        {
-            builder.add(ObservedAttempt::from_finished(entry.attempt));
-        }
+        Err(failure) => warnings.push(format!("Running items are missing: {failure}")),
     }
-    if builder.rows.len() > MAX_ITEMS {
+    let [completed, failed] =
+        [ItemIndexes::completed, ItemIndexes::failed].map(|list| list(&job.job));
+    let missing = completed
+        .iter()
+        .chain(failed.iter())
+        .filter(|index| !rows.contains_key(&ItemKey::Index(*index)));
+    if rows.len() > MAX_ITEMS {
         warnings.push(format!(
             "The table ends after {MAX_ITEMS} items. `piecework results -o csv` has all."
         ));
+    } else if let missing @ 1.. = missing.count() {
+        let items = count(missing as u64, "finished item");
+        warnings.push(format!("The table lacks {items} whose attempts are not on record."));
     }
-    Ok(builder.build(warnings))
+    let parameters = source.parameters.names().to_vec();
+    Ok(ItemTable { parameters, rows: rows.into_values().collect(), warnings })
 }
 
-impl TableBuilder {
-    fn add(&mut self, observed: ObservedAttempt) {
-        let is_finished = observed.is_finished();
-        let ObservedAttempt { attempt, state, .. } = observed;
-        match attempt.container_role {
-            ContainerRole::Main => {}
-            ContainerRole::Init if attempt.failed => {}
-            _ => return,
+/// Returns the rows that have attempts. Without indexes, each Pod of a manifest has a row.
+async fn read_rows(source: &JobSource) -> Result<Vec<items::ItemRow>, ApiError> {
+    let mut rows = Vec::new();
+    let mut watch = source.watch_rows(false);
+    while let Some(mut changes) = watch.try_next().await? {
+        let attempts = changes.items.iter_mut().flat_map(|row| &mut row.attempts);
+        attempts.for_each(|entry| entry.inline_output = None);
+        rows.extend(changes.items);
+        if !changes.has_more || rows.len() > MAX_ITEMS {
+            break;
         }
-        let precedence = Precedence {
-            is_counted_success: state == AttemptState::Succeeded
-                && attempt.index.is_some_and(|index| self.completed.contains(index)),
-            pod_created_at: attempt.created_at,
-            restart: attempt.restart,
-            has_failed: attempt.failed,
-            is_finished,
-        };
-        let key = attempt.index.ok_or_else(|| attempt.pod.clone());
-        if self.rows.get(&key).is_some_and(|(other, _)| *other > precedence) {
-            return;
-        }
-        let detail = match (attempt.reason.as_str(), attempt.exit_code) {
-            ("Error", Some(code)) => format!("exit code {code}"),
-            ("Completed" | "Stopped", _) => String::new(),
-            (reason, _) => reason.to_owned(),
-        };
-        // The Job's status decides an item's outcome.
-        let is_unsuccessful = matches!(state, AttemptState::Failed | AttemptState::Stopped);
-        let (state, detail) = match attempt.index {
-            Some(index) if self.completed.contains(index) => {
-                (AttemptState::Succeeded, String::new())
-            }
-            Some(index) if self.failed.contains(index) => (AttemptState::Failed, detail),
-            Some(_) if self.is_active && is_unsuccessful => (AttemptState::Waiting, detail),
-            _ => (state, detail),
-        };
-        let start = attempt.started_at.filter(|_| is_finished);
-        let end = attempt.finished_at;
-        let row = ItemRow {
-            index: attempt.index,
-            run_uid: None,
-            pod: attempt.pod,
-            fields: Vec::new(),
-            values: attempt.input.map(|input| self.parameters.decode(&input)).unwrap_or_default(),
-            node: attempt.node,
-            state,
-            detail,
-            duration_seconds: start.map(|start| end.duration_since(start).as_secs_f64()),
-            cpu_seconds: attempt.cpu_microseconds.map(|microseconds| microseconds as f64 / 1e6),
-            peak_memory_bytes: attempt.peak_memory_bytes,
-        };
-        self.rows.insert(key, (precedence, row));
     }
-
-    fn build(self, mut warnings: Vec<String>) -> ItemTable {
-        let finished = self.completed.iter().chain(self.failed.iter());
-        let missing = finished.filter(|index| !self.rows.contains_key(&Ok(*index))).count();
-        if missing > 0 && self.rows.len() <= MAX_ITEMS {
-            let items = count(missing as u64, "finished item");
-            warnings.push(format!("The table lacks {items} whose attempts are not on record."));
-        }
-        let rows = self.rows.into_values().map(|(_, row)| row).collect();
-        ItemTable { parameters: self.parameters.names().to_vec(), rows, warnings }
+    if source.rules.counts_pods {
+        rows = source.rules.split_by_pod(rows.into_iter().flat_map(|row| row.attempts).collect());
     }
+    Ok(rows)
 }
 
 impl ItemTable {
@@ -320,7 +270,7 @@ impl ItemTable {
         rows.sort_by_key(|row| row.index);
         let plotted = (fields.columns.iter().position(|column| column.name == query.plot))
             .or_else(|| fields.columns.iter().position(|column| column.numeric))
-            .filter(|_| fields.rows.keys().any(Result::is_ok));
+            .filter(|_| fields.rows.keys().any(|key| matches!(key, ItemKey::Index(_))));
         let points = rows.iter().filter_map(|row| row.build_point(fields, plotted?)).collect();
         let mut rows: Vec<_> =
             rows.into_iter().map(|row| (row.build_sort_key(fields, query), row)).collect();
@@ -348,6 +298,38 @@ impl ItemTable {
 }
 
 impl ItemRow {
+    fn new(
+        attempt: Attempt,
+        state: AttemptState,
+        is_finished: bool,
+        parameters: &Parameters,
+    ) -> Self {
+        let detail = match (attempt.reason.as_str(), attempt.exit_code) {
+            ("Error", Some(code)) => format!("exit code {code}"),
+            ("Completed" | "Stopped", _) => String::new(),
+            (reason, _) => reason.to_owned(),
+        };
+        let start = attempt.started_at.filter(|_| is_finished);
+        Self {
+            index: attempt.index,
+            run_uid: None,
+            fields: Vec::new(),
+            values: attempt.input.map(|input| parameters.decode(&input)).unwrap_or_default(),
+            state,
+            detail,
+            duration_seconds: start
+                .map(|start| attempt.finished_at.duration_since(start).as_secs_f64()),
+            cpu_seconds: attempt.cpu_microseconds.map(|microseconds| microseconds as f64 / 1e6),
+            peak_memory_bytes: attempt.peak_memory_bytes,
+            pod: attempt.pod,
+            node: attempt.node,
+        }
+    }
+
+    fn to_key(&self) -> ItemKey {
+        ItemKey::new(self.index, &self.pod)
+    }
+
     fn value(&self, position: usize) -> &str {
         self.values.get(position).map_or("", String::as_str)
     }
@@ -360,7 +342,7 @@ impl ItemRow {
     }
 
     fn find_fields<'a>(&self, fields: &'a FieldTable) -> &'a [String] {
-        let row = fields.rows.get(&self.index.ok_or_else(|| self.pod.clone()));
+        let row = fields.rows.get(&self.to_key());
         row.map(Vec::as_slice).unwrap_or_default()
     }
 

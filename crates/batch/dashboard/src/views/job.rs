@@ -185,7 +185,10 @@ async fn find_diagnosis(
     // An edit or the end of the Job invalidates the diagnosis at once.
     let stage = (snapshot.job.metadata.generation, row.has_ended(), row.finished_at, row.archived);
     let key = format!("{}/{stage:?}", row.uid);
-    let read = gateway.caches.diagnoses.start(key, diagnose(gateway.clone(), snapshot.clone()));
+    let read = gateway
+        .caches
+        .throttle::<Diagnosis>()
+        .start(key, diagnose(gateway.clone(), snapshot.clone()));
     let failures = snapshot.record.as_ref().map_or(0, |record| record.totals.failed_attempts);
     if failures > MAX_AWAITED_FAILURES && read.is_initial() {
         let mut diagnosis = Diagnosis::new(snapshot);
@@ -197,12 +200,10 @@ async fn find_diagnosis(
 
 async fn diagnose(gateway: Gateway, snapshot: JobSnapshot) -> Result<Diagnosis, ApiError> {
     let client = gateway.api();
-    let history = HistoryClient::new(&client);
-    let has_record = snapshot.record.is_some();
-    let snapshot =
-        read_details(&client, &SystemClock, has_record.then(|| history.clone()), snapshot).await;
+    let history = HistoryClient::discover(&client).await?.filter(|_| snapshot.record.is_some());
+    let snapshot = read_details(&client, &SystemClock, history.clone(), snapshot).await;
     let mut diagnosis = Diagnosis::new(&snapshot);
-    if let Some(record) = &snapshot.record
+    if let Some((history, record)) = history.zip(snapshot.record.as_ref())
         && let Err(error) = read_related(&history, record, &mut diagnosis.related).await
     {
         diagnosis.warnings.add_failure("related Jobs", &error);

@@ -1,11 +1,15 @@
 //! Resolves the name or UID in a request path to a Job and its record.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_batch_api::history::JobRecord;
-use piecework_client::untyped::ApiClient;
+use piecework_batch_api::history::{JobOutcome, JobRecord};
+use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::JobSnapshot;
-use piecework_jobs::{history::HistoryClient, requests};
-use piecework_reconcile::ownership;
+use piecework_jobs::{
+    history::HistoryClient,
+    requests,
+    source::{JobSource, Patience},
+};
+use piecework_reconcile::{job::conditions::is_finished, ownership};
 
 use super::{job_row::JobRow, warnings::Warnings};
 use crate::{ApiError, Gateway};
@@ -40,6 +44,16 @@ impl ResolvedJob {
 
     pub(super) fn summarize(&self) -> JobRow {
         JobRow::from_snapshot(&self.to_snapshot())
+    }
+
+    /// Opens the source of its results. It does not wait for an outage, because a browser retries.
+    pub(super) async fn open_source(&self, client: &ApiClient) -> Result<JobSource, Failure> {
+        let is_active = match &self.archive {
+            Some((_, record)) if self.archived => record.outcome == JobOutcome::Active,
+            _ => !is_finished(&self.job),
+        };
+        let history = self.archive.as_ref().map(|(history, _)| history);
+        JobSource::open(client, history, &self.job, is_active, Patience::None).await
     }
 
     fn new(job: Job) -> Self {
@@ -79,7 +93,10 @@ pub async fn resolve_with(
     reference: &str,
 ) -> Result<ResolvedJob, ApiError> {
     let named = find_job(client, namespace, reference).await?;
-    let history = HistoryClient::new(client);
+    let history = HistoryClient::discover(client).await?;
+    let has_history = history.is_some();
+    // Without a history, the request fails as it does for a Job without a record.
+    let history = history.unwrap_or_else(|| HistoryClient::on_server(client));
     let key = named.as_ref().map_or(reference, |job| ownership::uid(&job.metadata));
     let failure = match history.get(namespace, key).await {
         Ok(mut record) => {
@@ -96,7 +113,6 @@ pub async fn resolve_with(
         }
         Err(failure) => failure,
     };
-    let has_history = HistoryClient::discover(client).await?.is_some();
     let live = match named {
         None => find_by_uid(gateway, client, namespace, reference).await?,
         job => job,

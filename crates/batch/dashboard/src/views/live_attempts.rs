@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::has_terminated;
 use piecework_batch_api::{
-    attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
+    attempts::{AttemptPhase, ItemState, PodItems, derive_attempts},
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
 };
@@ -42,8 +42,6 @@ pub enum AttemptState {
 pub struct ObservedAttempt {
     pub attempt: Attempt,
     pub state: AttemptState,
-    /// See [`PodAttempt::is_previous`].
-    pub is_previous: bool,
 }
 
 impl ObservedAttempt {
@@ -54,7 +52,7 @@ impl ObservedAttempt {
             (_, true) => AttemptState::Succeeded,
             _ => AttemptState::Stopped,
         };
-        Self { attempt, state, is_previous: false }
+        Self { attempt, state }
     }
 
     /// Returns whether the attempt has ended.
@@ -116,12 +114,12 @@ fn list_attempts(pod: &Pod) -> Vec<ObservedAttempt> {
     let mut unstarted = Vec::new();
     let mut is_blocked = false;
     for found in derive_attempts(pod) {
-        let PodAttempt { phase, is_previous, .. } = found;
+        let phase = found.phase;
         let Attempt { container_role, exit_code, .. } = found.attempt;
         if found.has_started() {
             let finished = ObservedAttempt::from_finished(found.attempt);
             let state = if exit_code.is_none() { AttemptState::Running } else { finished.state };
-            attempts.push(ObservedAttempt { state, is_previous, ..finished });
+            attempts.push(ObservedAttempt { state, ..finished });
         } else if !is_blocked {
             unstarted.push(found.resolve_reason(pod));
         }
@@ -142,11 +140,7 @@ fn list_attempts(pod: &Pod) -> Vec<ObservedAttempt> {
         }));
     } else {
         let state = AttemptState::Waiting;
-        attempts.extend(unstarted.into_iter().map(|attempt| ObservedAttempt {
-            attempt,
-            state,
-            is_previous: false,
-        }));
+        attempts.extend(unstarted.into_iter().map(|attempt| ObservedAttempt { attempt, state }));
     }
     if let Some(items) = PodItems::from_pod(pod) {
         // The container's state describes only its current item. The history has the others.
@@ -174,7 +168,7 @@ mod tests {
     fn summarize(status: Value) -> Vec<String> {
         let spec = json!({"initContainers": [{"name": "init"}], "containers": [{"name": "main"}]});
         let pod = json!({"metadata": {"uid": "u"}, "spec": spec, "status": status});
-        let describe = |ObservedAttempt { attempt, state, .. }| {
+        let describe = |ObservedAttempt { attempt, state }| {
             format!("{} {state:?} {}", attempt.id(), attempt.reason)
         };
         list_attempts(&decode(&pod).unwrap()).into_iter().map(describe).collect()

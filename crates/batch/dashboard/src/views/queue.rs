@@ -60,9 +60,12 @@ pub(super) async fn read_cached(
 ) -> Result<Arc<QueueView>, ApiError> {
     let client = gateway.api();
     let namespace = namespace.map(str::to_owned);
-    let read = gateway.caches.queues.start(format!("{namespace:?}/{max_jobs}"), async move {
-        Ok(read_queue(&client, namespace.as_deref(), max_jobs).await?)
-    });
+    let read = gateway
+        .caches
+        .throttle::<QueueView>()
+        .start(format!("{namespace:?}/{max_jobs}"), async move {
+            Ok(read_queue(&client, namespace.as_deref(), max_jobs).await?)
+        });
     read.wait().await
 }
 

@@ -28,8 +28,11 @@ pub async fn needs_terminal(client: &ApiClient, snapshot: &JobSnapshot) -> bool 
 /// Formats a `piecework rerun` that means this Job in any directory.
 pub async fn format_command(client: &ApiClient, snapshot: &JobSnapshot, row: &JobRow) -> String {
     let selector = format!("metadata.name={}", row.name);
-    let records = HistoryClient::new(client).list(Some(&row.namespace), "", &selector);
-    let namesakes: Vec<_> = records.take(2).try_collect().await.unwrap_or_default();
+    let mut namesakes = Vec::new();
+    if let Ok(Some(history)) = HistoryClient::discover(client).await {
+        let records = history.list(Some(&row.namespace), "", &selector);
+        namesakes = records.take(2).try_collect().await.unwrap_or_default();
+    }
     let is_unique = matches!(&namesakes[..], [only] if only.metadata.uid == row.original_uid);
     let reference = if is_unique { &row.name } else { &row.uid };
     let mut words = vec![format!("piecework rerun {}", quote(reference))];

@@ -7,16 +7,31 @@ use piecework_jobs::results::{
     ItemOutcome, ResultReader, Stream,
     fields::{FieldScanner, MAX_FIELDS},
 };
+use piecework_jobs::source::Patience;
 use serde::Serialize;
 
-use super::{items::ItemKey, job_row::JobRow};
-use crate::{ApiError, Gateway, gateway::run_on_thread};
+use super::job_row::JobRow;
+use crate::{ApiError, Gateway, blocking::run_on_thread};
 
 const MAX_ITEMS: usize = 10_000;
 /// If this many results have no field, the others are not read.
 const PROBED_ITEMS: usize = 100;
 /// A later request continues a read that has taken this long.
 const READ_TIME: Duration = Duration::from_secs(3);
+
+/// Identifies a row of the table of items.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ItemKey {
+    Index(u32),
+    /// The name of the Pod, in a Job without indexes.
+    Pod(String),
+}
+
+impl ItemKey {
+    pub(super) fn new(index: Option<u32>, pod: &str) -> Self {
+        index.map_or_else(|| Self::Pod(pod.to_owned()), Self::Index)
+    }
+}
 
 #[derive(Clone, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
@@ -43,14 +58,14 @@ pub(super) async fn find_fields(
     gateway: &Gateway,
     run: JobRow,
 ) -> Result<Arc<FieldTable>, ApiError> {
-    let known = gateway.caches.fields.reuse(&run.uid).unwrap_or_default();
+    let known = gateway.caches.throttle::<FieldTable>().reuse(&run.uid).unwrap_or_default();
     if known.is_full() || (known.succeeded == run.succeeded && !known.can_continue) {
         return Ok(known);
     }
     let client = gateway.api();
     let key = run.uid.clone();
     let read = run_on_thread(async move || FieldTable::clone(&known).update(&client, &run).await);
-    gateway.caches.fields.start(key, read).wait().await
+    gateway.caches.throttle::<FieldTable>().start(key, read).wait().await
 }
 
 impl FieldTable {
@@ -59,7 +74,8 @@ impl FieldTable {
     }
 
     async fn update(mut self, client: &ApiClient, run: &JobRow) -> Result<Self, ApiError> {
-        let mut reader = ResultReader::open(client, &run.namespace, &run.uid).await?;
+        let mut reader =
+            ResultReader::open(client, &run.namespace, &run.uid, Patience::None).await?;
         let before = self.rows.len();
         self.succeeded = run.succeeded;
         let result = tokio::time::timeout(READ_TIME, self.scan(&mut reader, run)).await;
@@ -70,7 +86,7 @@ impl FieldTable {
         Ok(self)
     }
 
-    async fn scan(&mut self, reader: &mut ResultReader<'_>, run: &JobRow) -> Result<(), Failure> {
+    async fn scan(&mut self, reader: &mut ResultReader, run: &JobRow) -> Result<(), Failure> {
         if reader.sweep.newest.uid() != run.uid {
             return Err(Failure::usage("the Job has a later run"));
         }
@@ -79,7 +95,7 @@ impl FieldTable {
             && let Some(item) = reader.next_item().await?
         {
             let Some(attempt) = item.attempt() else { continue };
-            let key = attempt.index.map(|_| item.index).ok_or_else(|| attempt.pod.clone());
+            let key = ItemKey::new(attempt.index.map(|_| item.index), &attempt.pod);
             if item.outcome != ItemOutcome::Succeeded || self.rows.contains_key(&key) {
                 continue;
             }
@@ -140,7 +156,7 @@ mod tests {
         for (index, line) in (0..).zip(lines) {
             let mut scanner = FieldScanner::default();
             scanner.feed(line.as_bytes());
-            table.add(Ok(index), scanner);
+            table.add(ItemKey::Index(index), scanner);
         }
         table
     }
@@ -148,7 +164,7 @@ mod tests {
     #[test]
     fn aligns_fields_by_name() {
         let table = build(&[r#"{"loss": null}"#, r#"{"model": "a", "loss": NaN}"#]);
-        assert_eq!(table.rows[&Ok(1)], ["NaN", "a"]);
+        assert_eq!(table.rows[&ItemKey::Index(1)], ["NaN", "a"]);
         assert!(table.columns[0].numeric && !table.columns[1].numeric);
     }
 

@@ -10,14 +10,14 @@ use axum::{
 use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::{items::ItemIndexes, sweep::find_original_uid};
-use piecework_jobs::sweep::{Share, Sweep};
+use piecework_jobs::sweep::{Sweep, SweepPart};
 use serde::{Deserialize, Serialize};
 
 use super::{
     job_ref::{ResolvedJob, resolve},
     job_row::JobRow,
 };
-use crate::{ApiError, Gateway, gateway::run_on_thread};
+use crate::{ApiError, Gateway, blocking::run_on_thread};
 
 /// What a rerun leaves to earlier runs. That never changes, so it is read once.
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub struct EarlierItems {
     pub all: ItemIndexes,
     pub succeeded: ItemIndexes,
     pub failed: ItemIndexes,
-    pub shares: Vec<Share>,
+    pub parts: Vec<SweepPart>,
 }
 
 #[derive(Deserialize)]
@@ -56,11 +56,11 @@ async fn locate_run(
     let job = resolve(&gateway, &namespace, &reference).await?.summarize();
     let Some(index) = item else { return Ok(Json(RunLocation { job, index: None })) };
     let earlier = find_earlier_items(&gateway, &job).await?;
-    let Some(share) = earlier.shares.iter().find(|share| share.indexes.contains(index)) else {
+    let Some(part) = earlier.parts.iter().find(|part| part.indexes.contains(index)) else {
         return Ok(Json(RunLocation { job, index: item }));
     };
-    let job = resolve(&gateway, &namespace, share.execution.uid()).await?.summarize();
-    Ok(Json(RunLocation { job, index: Some(share.find_own_index(index)) }))
+    let job = resolve(&gateway, &namespace, part.run.uid()).await?.summarize();
+    Ok(Json(RunLocation { job, index: Some(part.find_own_index(index)) }))
 }
 
 /// Lists the runs of the sweep of `job`, oldest first. May return none if there is only one.
@@ -104,23 +104,23 @@ pub(super) async fn find_earlier_items(
         return Ok(Arc::default());
     }
     let read = read_earlier_items(gateway.clone(), run.clone());
-    gateway.caches.earlier_items.read_once(run.uid.clone(), read).await
+    gateway.caches.throttle::<EarlierItems>().read_once(run.uid.clone(), read).await
 }
 
 async fn read_earlier_items(gateway: Gateway, run: JobRow) -> Result<EarlierItems, ApiError> {
     let client = gateway.api();
     run_on_thread(async move || {
         let sweep = Sweep::find(&client, &run.namespace, &run.uid).await?;
-        let (all, mut shares) = sweep.read_shares().await?;
-        shares.retain(|share| share.execution.uid() != run.uid);
+        let (all, mut parts) = sweep.read_parts().await?;
+        parts.retain(|part| part.run.uid() != run.uid);
         let select = |list: fn(&Job) -> ItemIndexes| -> ItemIndexes {
             let parts: Vec<_> =
-                shares.iter().map(|share| share.select(&list(&share.execution.job))).collect();
+                parts.iter().map(|part| part.select(&list(&part.run.job))).collect();
             parts.iter().flat_map(ItemIndexes::iter).collect()
         };
         let succeeded = select(ItemIndexes::completed);
         let failed = select(ItemIndexes::failed);
-        Ok(EarlierItems { all, succeeded, failed, shares })
+        Ok(EarlierItems { all, succeeded, failed, parts })
     })
     .await
 }

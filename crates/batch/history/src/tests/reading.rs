@@ -41,17 +41,6 @@ fn pages_newest_first() {
 }
 
 #[test]
-fn selects_a_range_of_indexes_in_both_orders() {
-    let (_directory, archive) = create();
-    add(&archive, "a", [run_for(0, 1), run_for(1, 2), run_for(2, 3), run_for(3, 4)]);
-    let query = AttemptQuery { min_index: Some(1), max_index: Some(2), ..Default::default() };
-    let page = archive.list_attempts("a", &query).unwrap();
-    assert_eq!(Vec::from_iter(page.items.iter().filter_map(|entry| entry.attempt.index)), [1, 2]);
-    assert_eq!(list_newest(&archive, query.clone()), [2, 1]);
-    assert!(list_newest(&archive, AttemptQuery { index: Some(0), ..query }).is_empty());
-}
-
-#[test]
 fn adds_missing_indexes_to_an_existing_archive() {
     let (directory, archive) = open(1 << 30);
     add(&archive, "a", [run_for(0, 1), run_for(1, 2)]);

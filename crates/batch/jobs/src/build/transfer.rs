@@ -18,7 +18,6 @@ use piecework_batch_api::{
         COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INDEXES_ANNOTATION, ItemIndexes,
         Placeholder,
         batch::{BatchSize, ITEM_TIMEOUT_ANNOTATION},
-        has_item_records,
         steering::find_annotated_timeout,
     },
     transfer::{
@@ -34,7 +33,7 @@ use crate::{
         add_reference, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
         pod_spec, pod_spec_mut, remove_annotations, retain, select_field, set_annotation,
     },
-    fields::{is_command_job, uses_work_directory},
+    fields::{is_plain_command, uses_work_directory},
 };
 
 /// The error message for a Job that fails [`is_possible`].
@@ -44,9 +43,7 @@ const WORK_VOLUME: &str = "piecework-work";
 
 /// Returns whether piecework can start the items of `job` and record them in a bucket.
 pub(crate) fn is_possible(job: &Job) -> bool {
-    let mut marked = job.clone();
-    set_annotation(&mut marked, BUCKET_ANNOTATION, "");
-    is_command_job(job) && main_container(job).command.is_some() && has_item_records(&marked)
+    is_plain_command(job) && main_container(job).command.is_some()
 }
 
 /// Returns what keeps Kubernetes from running the Job's batches.

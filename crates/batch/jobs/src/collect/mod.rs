@@ -43,6 +43,7 @@ use crate::{
     access::find_annotation,
     content::open_retrying_store,
     results::{ItemOutcome, ItemResult, ResultReader},
+    source::Patience,
 };
 
 /// The directory for files whose path is taken.
@@ -120,7 +121,7 @@ impl Downloader {
         let [namespace, uid] =
             [self.job.namespace(), self.job.uid()].map(Option::unwrap_or_default);
         let client = self.client.silence();
-        let mut reader = ResultReader::open(&client, &namespace, &uid).await?;
+        let mut reader = ResultReader::open(&client, &namespace, &uid, Patience::Brief).await?;
         let mut files = Vec::new();
         while let Some(item) = reader.next_item().await? {
             let success = item.attempt().filter(|_| item.outcome == ItemOutcome::Succeeded);

@@ -5,124 +5,108 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
+use piecework_client::untyped::Failure;
 use piecework_logs::Stream;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 
+use super::missing::MissingOutput;
 use crate::limits::MAX_LOG_LINE_BYTES;
 
-/// A message from a log reader task.
-#[derive(Debug)]
-pub enum LogItem {
+/// A message from the reader of one of a run's Jobs.
+pub enum RunEvent {
     /// Bytes to print as they are.
     Output(Stream, Vec<u8>),
-    /// A notice that a log is incomplete.
-    Incomplete(String),
     /// Advice that does not affect the result.
     Notice(String),
     /// The input or index of an item that was running when its Job ended.
     Stopped(String),
-    /// The position of a Job, and items whose output is missing or not whole.
-    Missing(usize, Vec<u32>),
-    /// A reader is making progress without printing.
-    Activity,
-    /// The reader has finished.
-    Ended,
-    /// The reader of a Job's records has finished.
-    RecordsEnded,
-    /// The collator has finished.
-    Collated,
+    /// The reader of the Job at this position has finished, and says what it could not print.
+    Finished(usize, Result<MissingOutput, Failure>),
 }
 
 /// The queue that all writers of a run share.
 #[derive(Clone)]
-pub struct OutputQueue {
-    sender: mpsc::Sender<LogItem>,
+pub(super) struct OutputQueue {
+    sender: mpsc::Sender<RunEvent>,
     /// Held while a line that is too long to buffer is partly written to stdout.
     stdout_turn: Arc<Mutex<()>>,
     /// For stdout and stderr.
     pub is_terminal: [bool; 2],
     /// Set if there is a single writer and no progress bar, so partial lines are sent at once.
-    pub is_live: bool,
-    live_writers: Arc<AtomicUsize>,
+    pub is_unbuffered: bool,
+    unbuffered_writers: Arc<AtomicUsize>,
 }
 
 impl OutputQueue {
-    /// Wraps `sender`. On a terminal, output that is not live ends in a newline, because the
+    /// Wraps `sender`. On a terminal, output that is buffered ends in a newline, because the
     /// progress bar erases the last line.
-    pub fn new(sender: mpsc::Sender<LogItem>, is_terminal: [bool; 2], is_live: bool) -> Self {
+    pub fn new(
+        sender: mpsc::Sender<RunEvent>,
+        is_terminal: [bool; 2],
+        is_unbuffered: bool,
+    ) -> Self {
         Self {
             sender,
             stdout_turn: Arc::default(),
             is_terminal,
-            is_live,
-            live_writers: Arc::default(),
+            is_unbuffered,
+            unbuffered_writers: Arc::default(),
         }
     }
 
-    /// Returns how many writers have sent live output to stdout.
-    pub fn count_live_writers(&self) -> usize {
-        self.live_writers.load(Ordering::Relaxed)
+    /// Returns how many writers have sent unbuffered output to stdout.
+    pub fn count_unbuffered_writers(&self) -> usize {
+        self.unbuffered_writers.load(Ordering::Relaxed)
     }
 
-    /// Keeps the receiver from timing out. A full queue does so too.
-    pub fn report_activity(&self) {
-        let _ = self.sender.try_send(LogItem::Activity);
-    }
-
-    /// Queues an item, waiting for room.
-    pub async fn send(&self, item: LogItem) {
+    /// Queues an event, waiting for room.
+    pub async fn send(&self, event: RunEvent) {
         // The receiver is dropped together with the reader tasks.
-        let _ = self.sender.send(item).await;
+        let _ = self.sender.send(event).await;
     }
 }
 
 /// Writes one container attempt's output. Without a prefix, piped stdout is passed on unchanged.
-pub struct LineWriter {
+pub(super) struct LineWriter {
     queue: OutputQueue,
     prefix: String,
     /// The start of each stream's current line.
     partial_lines: [Vec<u8>; 2],
     ready: Vec<(Stream, Vec<u8>)>,
     turn: Option<OwnedMutexGuard<()>>,
-    is_counted: bool,
+    must_be_counted: bool,
     /// Whether no other writer is active, so that a file or pipe can get the bytes as they are.
     is_alone: bool,
 }
 
 impl LineWriter {
-    /// Creates a writer that starts each line with `prefix`.
-    pub fn new(queue: OutputQueue, prefix: String) -> Self {
+    /// Creates a writer that starts each line with `prefix`. If its output `is_result`, the queue
+    /// counts it among its unbuffered writers.
+    pub fn new(queue: OutputQueue, prefix: String, is_alone: bool, is_result: bool) -> Self {
         Self {
             queue,
             prefix,
             partial_lines: Default::default(),
             ready: Vec::new(),
             turn: None,
-            is_counted: false,
-            is_alone: false,
+            must_be_counted: is_result,
+            is_alone,
         }
-    }
-
-    /// Like [`Self::new`], for output that is printed as a whole.
-    pub fn alone(queue: OutputQueue, prefix: String) -> Self {
-        Self { is_alone: true, ..Self::new(queue, prefix) }
     }
 
     /// Sends the lines that `bytes` completes.
-    pub async fn write(&mut self, stream: Stream, bytes: &[u8]) {
-        if self.queue.is_live
+    pub async fn write(&mut self, stream: Stream, bytes: Vec<u8>) {
+        let is_unbuffered = self.queue.is_unbuffered;
+        if is_unbuffered && stream == Stream::Stdout && std::mem::take(&mut self.must_be_counted) {
+            self.queue.unbuffered_writers.fetch_add(1, Ordering::Relaxed);
+        }
+        if is_unbuffered
             || (self.is_alone && self.prefix.is_empty() && !self.queue.is_terminal[stream as usize])
         {
-            if self.queue.is_live
-                && stream == Stream::Stdout
-                && !std::mem::replace(&mut self.is_counted, true)
-            {
-                self.queue.live_writers.fetch_add(1, Ordering::Relaxed);
-            }
-            return self.queue.send(LogItem::Output(stream, bytes.to_vec())).await;
+            return self.queue.send(RunEvent::Output(stream, bytes)).await;
         }
         // Without a prefix, all whole lines are one piece.
-        let last = memchr::memrchr(b'\n', bytes).filter(|_| self.prefix.is_empty());
+        let last = memchr::memrchr(b'\n', &bytes).filter(|_| self.prefix.is_empty());
         let (lines, rest) = bytes.split_at(last.map_or(0, |last| last + 1));
         let mut start = 0;
         let ends = memchr::memchr_iter(b'\n', rest).map(|newline| newline + 1).chain([rest.len()]);
@@ -158,7 +142,7 @@ impl LineWriter {
                 self.turn = Some(self.queue.stdout_turn.clone().lock_owned().await);
             }
             let ends_turn = is_stdout && bytes.ends_with(b"\n");
-            self.queue.send(LogItem::Output(stream, bytes)).await;
+            self.queue.send(RunEvent::Output(stream, bytes)).await;
             if ends_turn {
                 self.turn = None;
             }

@@ -1,18 +1,10 @@
-//! Reads a Job's output from its Pods and from the history.
+//! Prints the output of a Job's attempts, for `run` and `logs`.
 
-pub mod checksum;
-mod collator;
-mod destination;
-pub(crate) mod input_lookup;
-pub mod job_reader;
-pub mod line_writer;
-mod log_reader;
+mod advice;
+mod line_writer;
 pub mod missing;
-mod prefix;
-pub mod readers;
-mod records;
-pub mod sources;
+pub mod reader;
+pub mod run;
 mod spool;
-pub mod stream;
 
 pub use spool::list_spool_directories;

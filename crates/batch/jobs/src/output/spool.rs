@@ -1,11 +1,10 @@
 //! Holds output until it can be printed: a little in memory, and the rest in one unnamed file.
 
-use std::{
-    collections::VecDeque, env, fs::File, io, ops::Range, os::unix::fs::FileExt, path::PathBuf,
-    sync::Arc,
-};
+use std::{env, fs::File, io, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
+use piecework_client::untyped::ApiClient;
 use piecework_logs::Stream;
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::{
@@ -13,20 +12,25 @@ use tokio::{
     task::spawn_blocking,
 };
 
-use crate::limits::SPOOL_BLOCK_BYTES;
+use crate::source::{Chunk, Gap, Output};
 
-/// The storage that all outputs of a run share.
-pub struct Spool {
-    /// Candidates for the file's directory, best first.
-    directories: Vec<PathBuf>,
+/// The storage that all outputs of a reader share.
+pub(super) struct Spool {
+    /// Takes the warning if the file fails.
+    client: ApiClient,
     /// The file and its length. It is created on first use.
     file: Mutex<Option<(File, u64)>>,
-    /// One permit for each byte that finished outputs may keep in memory.
+    /// One permit for each byte that may stay in memory.
     memory: Arc<Semaphore>,
 }
 
-/// Returns the places for large temporary files, best first: `$TMPDIR`, or else `/var/tmp` before
-/// `/tmp`, which is often memory.
+enum SavedChunk {
+    InMemory(Chunk, Option<OwnedSemaphorePermit>),
+    InFile(Stream, Range<u64>),
+}
+
+/// Returns the directories for large temporary files, best first: `$TMPDIR`, or else `/var/tmp`
+/// before `/tmp`, which is often memory.
 pub fn list_spool_directories() -> Vec<PathBuf> {
     match env::var_os("TMPDIR").filter(|path| !path.is_empty()) {
         Some(directory) => vec![directory.into()],
@@ -35,25 +39,63 @@ pub fn list_spool_directories() -> Vec<PathBuf> {
 }
 
 impl Spool {
-    /// Creates a spool in one of [`list_spool_directories`].
-    pub fn new(memory_bytes: usize) -> Self {
-        let directories = list_spool_directories();
-        Self { directories, file: Mutex::default(), memory: Arc::new(Semaphore::new(memory_bytes)) }
+    pub fn new(client: &ApiClient, memory_bytes: usize) -> Self {
+        let memory = Arc::new(Semaphore::new(memory_bytes));
+        Self { client: client.clone(), file: Mutex::default(), memory }
     }
 
-    fn create_file(&self) -> io::Result<File> {
-        let mut file = Err(io::Error::from(io::ErrorKind::NotFound));
-        for directory in &self.directories {
-            file = file.or_else(|_| tempfile::tempfile_in(directory));
+    /// Reads `output` to its end, and returns a stream that repeats it.
+    pub async fn save(self: Arc<Self>, mut output: Output) -> Output {
+        let mut saved = Vec::new();
+        while let Some(chunk) = output.next().await {
+            match self.clone().store(chunk).await {
+                Ok(chunk) => saved.push(chunk),
+                Err(error) => {
+                    saved.push(SavedChunk::InMemory(self.report(&error), None));
+                    break;
+                }
+            }
         }
-        file
+        stream::iter(saved).then(move |chunk| self.clone().load(chunk)).boxed()
+    }
+
+    async fn store(self: Arc<Self>, chunk: Chunk) -> io::Result<SavedChunk> {
+        let Chunk::Data(stream, bytes) = chunk else {
+            return Ok(SavedChunk::InMemory(chunk, None));
+        };
+        match self.memory.clone().try_acquire_many_owned(bytes.len() as u32) {
+            Ok(permit) => Ok(SavedChunk::InMemory(Chunk::Data(stream, bytes), Some(permit))),
+            Err(_) => {
+                Ok(SavedChunk::InFile(stream, spawn_blocking(move || self.append(&bytes)).await??))
+            }
+        }
+    }
+
+    async fn load(self: Arc<Self>, saved: SavedChunk) -> Chunk {
+        let (stream, range) = match saved {
+            SavedChunk::InMemory(chunk, _permit) => return chunk,
+            SavedChunk::InFile(stream, range) => (stream, range),
+        };
+        let spool = self.clone();
+        let result = spawn_blocking(move || spool.take(range)).await.map_err(io::Error::from);
+        result
+            .flatten()
+            .map_or_else(|error| self.report(&error), |bytes| Chunk::Data(stream, bytes))
+    }
+
+    fn report(&self, error: &io::Error) -> Chunk {
+        self.client.warn_once(&format!(
+            "failed to buffer output in {}: {error}; set TMPDIR to a directory with free space",
+            list_spool_directories()[0].display()
+        ));
+        Chunk::Gap(Gap::Unavailable)
     }
 
     fn append(&self, bytes: &[u8]) -> io::Result<Range<u64>> {
         let mut state = self.file.lock();
         let opened = match state.take() {
             Some(opened) => opened,
-            None => (self.create_file()?, 0),
+            None => (create_file()?, 0),
         };
         let (file, length) = state.insert(opened);
         let start = *length;
@@ -75,105 +117,32 @@ impl Spool {
     }
 }
 
-/// The stdout and stderr of one attempt, which are written and then read once.
-pub struct SpooledOutput {
-    spool: Arc<Spool>,
-    /// Each stream's parts of the file, followed by its bytes in `tails`.
-    blocks: [VecDeque<Range<u64>>; 2],
-    tails: [Vec<u8>; 2],
-    _memory: Option<OwnedSemaphorePermit>,
-    error: Option<io::Error>,
-}
-
-impl SpooledOutput {
-    /// Creates an empty output.
-    pub fn new(spool: Arc<Spool>) -> Self {
-        let (blocks, tails) = Default::default();
-        Self { spool, blocks, tails, _memory: None, error: None }
+fn create_file() -> io::Result<File> {
+    let mut file = Err(io::Error::from(io::ErrorKind::NotFound));
+    for directory in list_spool_directories() {
+        file = file.or_else(|_| tempfile::tempfile_in(directory));
     }
-
-    /// Appends `bytes`, unless an earlier write has failed.
-    pub async fn write(&mut self, stream: Stream, bytes: &[u8]) {
-        if self.error.is_none() {
-            self.tails[stream as usize].extend_from_slice(bytes);
-        }
-        if self.tails[stream as usize].len() >= SPOOL_BLOCK_BYTES {
-            self.spill(stream).await;
-        }
-    }
-
-    /// Ends writing. What does not fit in the spool's memory moves to its file.
-    pub async fn finish(&mut self) {
-        self.tails.iter_mut().for_each(Vec::shrink_to_fit);
-        let bytes = self.tails[0].len() + self.tails[1].len();
-        match self.spool.memory.clone().try_acquire_many_owned(bytes as u32) {
-            Ok(permit) => self._memory = Some(permit),
-            Err(_) => {
-                self.spill(Stream::Stdout).await;
-                self.spill(Stream::Stderr).await;
-            }
-        }
-    }
-
-    async fn spill(&mut self, stream: Stream) {
-        let spool = self.spool.clone();
-        let bytes = std::mem::take(&mut self.tails[stream as usize]);
-        if !bytes.is_empty() {
-            match run_blocking(move || spool.append(&bytes)).await {
-                Ok(range) => self.blocks[stream as usize].push_back(range),
-                Err(error) => self.error = Some(error),
-            }
-        }
-    }
-
-    /// Removes and returns the next part of `stream`. Returns `None` at its end or after an error.
-    pub async fn read(&mut self, stream: Stream) -> Option<Vec<u8>> {
-        let Some(range) = self.blocks[stream as usize].pop_front() else {
-            let tail = std::mem::take(&mut self.tails[stream as usize]);
-            return (!tail.is_empty()).then_some(tail);
-        };
-        let spool = self.spool.clone();
-        let result = run_blocking(move || spool.take(range)).await;
-        result.map_err(|error| self.error = Some(error)).ok()
-    }
-
-    /// Returns a message if a write or a read has failed.
-    pub fn describe_error(&self) -> Option<String> {
-        Some(format!(
-            "failed to buffer output in {}: {}; set TMPDIR to a directory with free space",
-            self.spool.directories.first()?.display(),
-            self.error.as_ref()?
-        ))
-    }
-}
-
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    spawn_blocking(work).await?
+    file
 }
 
 #[cfg(test)]
 mod tests {
+    use piecework_client::untyped::Silent;
+
     use super::*;
 
     #[tokio::test]
-    async fn outputs_that_share_the_file_stay_apart() {
-        let spool = Arc::new(Spool::new(0));
-        let mut outputs = [1u8, 2].map(|byte| (byte, SpooledOutput::new(spool.clone())));
-        for _ in 0..5 {
-            for (byte, output) in &mut outputs {
-                output.write(Stream::Stdout, &vec![*byte; SPOOL_BLOCK_BYTES - 1]).await;
-            }
-        }
-        for (byte, mut output) in outputs {
-            output.finish().await;
-            assert!(output.tails[0].is_empty());
-            let mut bytes = Vec::new();
-            while let Some(block) = output.read(Stream::Stdout).await {
-                bytes.extend(block);
-            }
-            assert!(bytes == vec![byte; 5 * (SPOOL_BLOCK_BYTES - 1)]);
+    async fn outputs_that_share_memory_and_the_file_stay_apart() {
+        let client = ApiClient::new(kube::Client::new(axum::Router::new(), "default"), Silent);
+        let spool = Arc::new(Spool::new(&client, 250));
+        let build = |byte: u8| {
+            (0..5_u8).map(move |number| Chunk::Data(Stream::Stdout, vec![byte + number; 100]))
+        };
+        let save = |byte| spool.clone().save(stream::iter(build(byte)).boxed());
+        let (first, second) = tokio::join!(save(10), save(20));
+        assert!(spool.file.lock().is_some());
+        for (byte, output) in [(20, second), (10, first)] {
+            assert_eq!(output.collect::<Vec<_>>().await, Vec::from_iter(build(byte)));
         }
     }
 }

@@ -43,7 +43,7 @@ impl FieldValue {
     }
 }
 
-/// A value's place in a sorted column. Text that spells a number is one, as parameters are text.
+/// A value's rank in a sorted column. Text that spells a number is one, as parameters are text.
 #[derive(Debug, Clone, PartialEq, PartialOrd)]
 pub enum SortKey {
     /// The second part tells integers apart that round to the same float.

@@ -1,132 +1,118 @@
 //! Reads one result for each item of a sweep, in index order.
 
+mod completions;
 pub mod fields;
-mod rows;
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
-use futures::{TryStreamExt, stream};
+use futures::StreamExt;
 use k8s_openapi::api::batch::v1::Job;
-
 use piecework_api::index_set::Position;
 pub use piecework_batch_api::items::ItemOutcome;
 use piecework_batch_api::{
-    history::{Attempt, AttemptEntry, JobOutcome},
-    items::{InputChunk, ItemIndexes},
+    history::{Attempt, AttemptEntry, ContainerRole},
+    items::{InputChunk, ItemIndexes, ItemRow},
 };
 use piecework_client::untyped::{ApiClient, Failure};
 pub use piecework_logs::Stream;
 
-use self::rows::{RowCursor, list_running};
+use self::completions::{Completion, number_completions};
 use crate::{
-    access::{job_spec, job_status, pod_spec},
+    access::{main_container, pod_spec},
     build::portability::MERGED_STREAMS_NOTE,
-    fields::{find_inputs, uses_batches},
+    fields::find_inputs,
     image::ImageVersions,
-    lease::ReaderLease,
-    output::{
-        checksum::UNVERIFIED_WARNING,
-        missing::{MissingOutput, NOT_RECORDED, describe_failure, describe_gap},
-        stream::Chunk,
-    },
-    sweep::{Execution, Sweep},
+    output::missing::MissingOutput,
+    source::{Chunk, Patience, ReadOptions, Stage},
+    sweep::{Sweep, SweepJob, SweepRows, SweepRun},
 };
-
-/// An attempt, and the position of its Job among the reruns.
-type FoundAttempt = (AttemptEntry, usize);
-
-fn has_started(entry: &AttemptEntry) -> bool {
-    entry.attempt.started_at.is_some() || entry.attempt.exit_code.is_some()
-}
 
 /// One item, without its output.
 pub struct ItemResult {
     /// The item index. The completions of a non-indexed Job are numbered from 0.
     pub index: u32,
     pub outcome: ItemOutcome,
-    /// The number of known attempts that started in its execution.
+    /// The number of known attempts that started in its run.
     pub attempts: usize,
-    chosen: Option<FoundAttempt>,
+    chosen: Option<(AttemptEntry, Arc<SweepJob>)>,
 }
 
 impl ItemResult {
+    fn new(index: u32, outcome: ItemOutcome) -> Self {
+        Self { index, outcome, attempts: 0, chosen: None }
+    }
+
+    fn from_row(index: u32, job: Arc<SweepJob>, mut row: ItemRow) -> Self {
+        let attempts = count_attempts(&job, &row);
+        let chosen = row.chosen.and_then(|chosen| row.attempts.drain(..).nth(chosen));
+        Self { index, outcome: row.outcome, attempts, chosen: chosen.map(|entry| (entry, job)) }
+    }
+
     /// Returns the successful attempt if the item has succeeded, and otherwise the last one.
     pub fn attempt(&self) -> Option<&Attempt> {
         self.chosen.as_ref().map(|(entry, _)| &entry.attempt)
     }
+
+    /// Returns the run that ran [`Self::attempt`].
+    pub fn find_run(&self) -> Option<&SweepRun> {
+        self.chosen.as_ref().map(|(_, job)| &job.part.run)
+    }
 }
 
-/// Yields the items of a Job, and keeps track of those without a whole result.
-pub struct ResultReader<'a> {
+/// Counts how often the Job's first container has started for an item.
+fn count_attempts(job: &SweepJob, row: &ItemRow) -> usize {
+    let main = &main_container(&job.source.job).name;
+    let is_counted = |attempt: &Attempt| {
+        attempt.container == *main
+            && attempt.container_role == ContainerRole::Main
+            && (attempt.started_at.is_some() || attempt.exit_code.is_some())
+    };
+    row.attempts.iter().filter(|entry| is_counted(&entry.attempt)).count()
+}
+
+/// Yields the items of a sweep, and keeps track of those without a whole result.
+pub struct ResultReader {
     pub sweep: Sweep,
-    /// The Job of its newest execution.
+    /// The Job of its newest run.
     pub job: Job,
     /// The indexes of all items.
     pub indexes: ItemIndexes,
-    client: &'a ApiClient,
-    /// The execution that has all input lines.
-    listing: Execution,
-    /// The executions that have results, oldest first.
-    cursors: Vec<RowCursor>,
-    leases: Vec<ReaderLease>,
-    is_active: bool,
+    rows: SweepRows,
     /// The items that were running at the start.
     running: ItemIndexes,
     /// Whether an item so far has not succeeded.
     has_remaining: bool,
-    /// Set until the reader has warned about a kubelet's log without a checksum.
-    expects_checksums: bool,
-
     position: Position,
-    /// The remaining items of a non-indexed Job that have succeeded or have an attempt.
-    completions: VecDeque<ItemResult>,
+    /// The remaining items of a manifest without indexes, and the attempts of all of them.
+    completions: Option<(VecDeque<Completion>, usize)>,
     /// The number of the input chunk that was read last, and its lines unless that failed.
     chunk: Option<(usize, Option<InputChunk>)>,
     missing: MissingOutput,
     images: ImageVersions,
 }
 
-impl<'a> ResultReader<'a> {
+impl ResultReader {
     /// Looks up a name or UID with [`Sweep::find`].
     ///
     /// # Errors
     ///
     /// Fails if there is no such Job, or if a request fails.
     pub async fn open(
-        client: &'a ApiClient,
-        namespace: &'a str,
+        client: &ApiClient,
+        namespace: &str,
         reference: &str,
+        patience: Patience,
     ) -> Result<Self, Failure> {
         let sweep = Sweep::find(client, namespace, reference).await?;
-        let (indexes, shares) = sweep.read_shares().await?;
+        let (mut indexes, parts) = sweep.read_parts().await?;
+        let mut rows = sweep.open_rows(&parts, patience).await?;
         let job = sweep.newest.job.clone();
-        let is_indexed = ItemIndexes::from_job(&job).is_some();
-        let is_active = sweep.newest.outcome == JobOutcome::Active;
-        let mut cursors = Vec::new();
-        let mut leases = Vec::new();
         let mut missing = MissingOutput::default();
-        if is_active {
+        if sweep.newest.is_active() {
             let name = sweep.name();
             missing.notes.push(format!(
                 "job/{name} has not finished; wait with `piecework wait job/{name}`"
             ));
-        }
-        for share in
-            shares.into_iter().rev().filter(|share| !is_indexed || !share.indexes.is_empty())
-        {
-            let cursor = RowCursor::open(&sweep.reader, share).await?;
-            let sources = &cursor.sources;
-            let name = &cursor.sources.name;
-            if let Some((_, record)) = &sources.archive {
-                leases.push(ReaderLease::acquire(client, record).await);
-            }
-            if sources.archive.is_none() && uses_batches(&sources.job) {
-                client.report(&format!(
-                    "Warning: job/{name} runs batches, whose items only the history tells apart; \
-                     try `piecework logs job/{name} --all`"
-                ));
-            }
-            cursors.push(cursor);
         }
         if sweep.reader.history.is_none() {
             client.report(MERGED_STREAMS_NOTE);
@@ -134,88 +120,85 @@ impl<'a> ResultReader<'a> {
         if let [first, _, ..] = &pod_spec(&job).containers[..] {
             client.report(&format!("Using the output of the first container, {:?}.", first.name));
         }
-        let running = match cursors.last().filter(|_| is_active) {
-            // Without access to Pods, the items count as pending.
-            Some(newest) => list_running(client, &newest.sources).await.unwrap_or_default(),
-            None => ItemIndexes::default(),
+        let running = match rows.find_active() {
+            Some(source) => source.list_running().await?,
+            None => Vec::new(),
         };
-        let reads_logs = cursors.iter().any(|cursor| cursor.sources.archive.is_none());
-        let mut reader = Self {
-            expects_checksums: reads_logs && !client.is_piecework().await?,
-            listing: sweep.newest.clone(),
+        let mut completions = None;
+        if rows.iter_jobs().any(|job| job.source.rules.counts_pods) {
+            let all = rows.read(0).await?;
+            let attempts = all.iter().map(|(job, row)| count_attempts(job, row)).sum();
+            let (total, numbered) = number_completions(&sweep.newest, all);
+            indexes = ItemIndexes::from_count(total);
+            completions = Some((numbered.into(), attempts));
+        }
+        if sweep.status().items > Some(indexes.len().into()) {
+            missing.notes.push("its last run lists fewer items than it counts".to_owned());
+        }
+        Ok(Self {
             sweep,
-            indexes,
             job,
-            client,
-            cursors,
-            leases,
-            is_active,
-            running,
+            indexes,
+            rows,
+            running: running.iter().map(|attempt| attempt.index.unwrap_or(0)).collect(),
             has_remaining: false,
-
             position: Position(0),
-            completions: VecDeque::new(),
+            completions,
             chunk: None,
             missing,
             images: ImageVersions::default(),
-        };
-        if !is_indexed && reader.cursors.iter().any(|cursor| cursor.adapter.is_some()) {
-            reader.indexes = reader.number_completions().await?;
-        }
-        if reader.sweep.status().items > Some(reader.indexes.len().into()) {
-            reader.missing.notes.push("its last run lists fewer items than it counts".to_owned());
-        }
-        Ok(reader)
+        })
     }
 
     /// Returns the next item, or `None` after the last.
     pub async fn next_item(&mut self) -> Result<Option<ItemResult>, Failure> {
         let Some(index) = self.indexes.nth(self.position) else { return Ok(None) };
         self.position.0 += 1;
-        let item = match self.completions.pop_front() {
-            Some(item) => ItemResult { index, ..item },
-            None => self.read_item(index).await?,
-        };
+        let item = self.read_item(index).await?;
         if let Some(attempt) = item.attempt() {
             self.images.add(&self.job, attempt);
         }
         self.has_remaining |= item.outcome != ItemOutcome::Succeeded;
-        let problem = match item.outcome {
-            ItemOutcome::Succeeded if item.chosen.is_some() => return Ok(Some(item)),
-            ItemOutcome::Succeeded => NOT_RECORDED,
-            ItemOutcome::Failed => "is missing: failed",
-            ItemOutcome::Pending => "is missing: not finished yet",
-            ItemOutcome::Stopped => "is missing: stopped",
-            ItemOutcome::Cancelled => "is missing: cancelled",
-            ItemOutcome::NotStarted => "is missing: never started",
-        };
+        let index = Some(index);
         match item.outcome {
-            ItemOutcome::Succeeded => self.missing.add_lost(Some(index), problem),
-            _ => self.missing.add(Some(index), problem),
+            ItemOutcome::Succeeded if item.chosen.is_some() => {}
+            ItemOutcome::Succeeded => self.missing.add_unrecorded(index),
+            ItemOutcome::Failed => self.missing.add(index, "is missing: failed"),
+            ItemOutcome::Pending => self.missing.add(index, "is missing: not finished yet"),
+            ItemOutcome::Stopped => self.missing.add(index, "is missing: stopped"),
+            ItemOutcome::Cancelled => self.missing.add(index, "is missing: cancelled"),
+            ItemOutcome::NotStarted => self.missing.add(index, "is missing: never started"),
         }
         Ok(Some(item))
     }
 
     async fn read_item(&mut self, index: u32) -> Result<ItemResult, Failure> {
-        let is_indexed = job_spec(&self.job).completion_mode.as_deref() == Some("Indexed");
-        let owner =
-            self.cursors.iter().position(|cursor| cursor.rows.share.indexes.contains(index));
-        let place = &self.sweep.newest.place;
-        let outcome = match owner {
-            // The attempts of a manifest without indexes have been numbered.
-            Some(position) if is_indexed || self.cursors[position].adapter.is_none() => {
-                let mut row = self.cursors[position].read_row(self.client, index).await?;
-                let attempts = row.attempts.iter().filter(|entry| has_started(entry)).count();
-                let chosen = row.chosen.and_then(|chosen| row.attempts.drain(..).nth(chosen));
-                let chosen = chosen.map(|entry| (entry, position));
-                return Ok(ItemResult { index, outcome: row.outcome, attempts, chosen });
-            }
-            // Its record is gone.
-            None if is_indexed && place.has_only_successes() => ItemOutcome::Succeeded,
-            _ if self.is_active => ItemOutcome::Pending,
-            _ => ItemOutcome::NotStarted,
+        let newest = &self.sweep.newest;
+        let unstarted =
+            if newest.is_active() { ItemOutcome::Pending } else { ItemOutcome::NotStarted };
+        let Some((completions, attempts)) = &mut self.completions else {
+            return Ok(match self.rows.read(index).await?.pop() {
+                Some((job, row)) => ItemResult::from_row(index, job, row),
+                // Its record is gone.
+                None if newest.continuation.has_only_successes() => {
+                    ItemResult::new(index, ItemOutcome::Succeeded)
+                }
+                None => ItemResult::new(index, unstarted),
+            });
         };
-        Ok(ItemResult { index, outcome, attempts: 0, chosen: None })
+        let mut item = match completions.pop_front() {
+            Some(Some((job, row))) => ItemResult::from_row(index, job, row),
+            Some(None) => ItemResult::new(index, ItemOutcome::Succeeded),
+            None => ItemResult::new(index, unstarted),
+        };
+        if newest.is_active() && item.outcome != ItemOutcome::Succeeded {
+            item.outcome = ItemOutcome::Pending;
+        }
+        // A failure belongs to no particular completion, unless there is only one.
+        if self.indexes.len() == 1 {
+            item.attempts = *attempts;
+        }
+        Ok(item)
     }
 
     /// Returns whether a pending item is known to be running.
@@ -223,70 +206,20 @@ impl<'a> ResultReader<'a> {
         item.outcome == ItemOutcome::Pending && self.running.contains(item.index)
     }
 
-    /// Returns the execution that ran [`ItemResult::attempt`].
-    pub fn find_execution(&self, item: &ItemResult) -> Option<&Execution> {
-        Some(&self.cursors[item.chosen.as_ref()?.1].rows.share.execution)
-    }
-
-    /// Makes items of the newest successes of a non-indexed Job, followed by its newest other
-    /// attempts. Returns the indexes.
-    async fn number_completions(&mut self) -> Result<ItemIndexes, Failure> {
-        let mut successes = Vec::new();
-        let mut others = Vec::new();
-        let mut attempts = 0;
-        let mut last_succeeded = 1;
-        for (position, cursor) in self.cursors.iter_mut().enumerate() {
-            let Some(adapter) = &mut cursor.adapter else { continue };
-            let mut good = Vec::new();
-            for (entry, is_success) in cursor.rules.select(adapter.read_item(None).await?) {
-                attempts += usize::from(has_started(&entry));
-                if is_success {
-                    good.push((entry, position));
-                } else {
-                    let outcome = cursor.rules.classify_unfinished(Some(&entry.attempt));
-                    others.push((outcome, Some((entry, position))));
-                }
-            }
-            let succeeded = job_status(&cursor.sources.job).succeeded.unwrap_or(0);
-            let counted = Vec::from_iter((0..succeeded).map(|_| good.pop()));
-            successes.extend(counted.into_iter().rev());
-
-            if succeeded > 0 {
-                last_succeeded = succeeded;
-            }
-        }
-        // Each successful Pod of a work queue has a result.
-        let total = job_spec(&self.listing.job)
-            .completions
-            .unwrap_or(last_succeeded)
-            .unsigned_abs()
-            .saturating_add(self.listing.place.succeeded);
-        let surplus = successes.len().saturating_sub(total as usize);
-        let successes = successes.drain(surplus..).map(|chosen| (ItemOutcome::Succeeded, chosen));
-
-        // A failure belongs to no particular completion, unless there is only one.
-        let attempts = if total == 1 { attempts } else { 1 };
-        self.completions = successes
-            .chain(others.into_iter().rev())
-            .map(|(outcome, chosen)| ItemResult { index: 0, outcome, attempts, chosen })
-            .collect();
-        Ok(ItemIndexes::from_count(total))
-    }
-
     /// Returns an item's input line. `None` if the Job has no inputs, or if the line cannot be
     /// read, which [`Self::finish`] reports.
     pub async fn read_input(&mut self, item: &ItemResult) -> Option<String> {
         // Another list may encode the same values differently.
-        if let Some(execution) = self.find_execution(item)
-            && execution.place.list == self.listing.place.list
+        if let Some(run) = item.find_run()
+            && run.continuation.list == self.sweep.newest.continuation.list
             && let Some(input) = item.attempt().and_then(|attempt| attempt.input.clone())
         {
             return Some(input);
         }
-        let inputs = find_inputs(&self.listing.job)?;
+        let inputs = find_inputs(&self.sweep.newest.job)?;
         let number = inputs.find_chunk(item.index)?;
         if self.chunk.as_ref().is_none_or(|(last, _)| *last != number) {
-            let lines = self.sweep.reader.read_chunk(&self.listing, &inputs, number).await;
+            let lines = self.sweep.reader.read_chunk(&self.sweep.newest, &inputs, number).await;
             if let Err(failure) = &lines {
                 let note = format!("cannot read the input of item {}: {failure}", item.index);
                 self.missing.notes.push(note);
@@ -307,40 +240,28 @@ impl<'a> ResultReader<'a> {
         item: &ItemResult,
         mut write: impl FnMut(Stream, &[u8]) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
-        let (ItemOutcome::Succeeded, Some((entry, position))) = (item.outcome, &item.chosen) else {
+        let (ItemOutcome::Succeeded, Some((entry, job))) = (item.outcome, &item.chosen) else {
             return Ok(false);
         };
-        if self.cursors[*position].sources.archive.is_none()
-            && entry.attempt.log_checksum.is_none()
-            && std::mem::take(&mut self.expects_checksums)
-        {
-            self.client.report(UNVERIFIED_WARNING);
-        }
-        let output = self.cursors[*position].open_output(self.client, entry).await;
-        let mut output = stream::iter([output]).try_flatten();
-        let mut problem = None;
-        loop {
-            match output.try_next().await {
-                Ok(Some(Chunk::Data(stream, bytes))) => write(stream, &bytes)?,
-                Ok(Some(Chunk::Gap(gap))) => problem = Some(describe_gap(gap)),
-                Ok(None) => break,
-                Err(failure) => {
-                    let index = item.index;
-                    self.client.report(&format!("Warning: cannot read item {index}: {failure}"));
-                    problem = Some(describe_failure(&failure));
-                    break;
-                }
+        let mut output =
+            job.source.read_output(entry.clone(), Stage::Finished, ReadOptions::default());
+        let mut first_gap = None;
+        while let Some(chunk) = output.next().await {
+            match chunk {
+                Chunk::Data(stream, bytes) => write(stream, &bytes)?,
+                Chunk::Gap(gap) => first_gap = first_gap.or(Some(gap)),
+                Chunk::Pause => {}
             }
         }
-        if let Some(problem) = problem {
-            self.missing.add_lost(Some(item.index), problem);
+        if let Some(gap) = first_gap {
+            self.missing.add_lost(Some(item.index), gap);
         }
-        Ok(problem.is_none())
+        Ok(first_gap.is_none())
     }
 
-    /// Tells the server that the results are no longer owed to this reader.
+    /// Lets retention remove the results again.
     pub async fn release(&mut self) {
-        futures::future::join_all(self.leases.drain(..).map(ReaderLease::release)).await;
+        self.rows.release().await;
     }
 
     /// Checks the items that were read.
@@ -349,15 +270,17 @@ impl<'a> ResultReader<'a> {
     ///
     /// Returns [`Failure::Incomplete`] if a Job is unfinished or an item has no whole result.
     pub fn finish(mut self) -> Result<(), Failure> {
+        let client = &self.sweep.reader.client;
         let name = self.sweep.name();
         if let Some(warning) = self.images.describe_mixture(&self.job) {
-            self.client.report(&warning);
+            client.report(&warning);
         }
-        if self.has_remaining && !self.is_active {
+        if self.has_remaining && !self.sweep.newest.is_active() {
+            self.missing.notes.extend(self.sweep.newest.abandonment.clone());
             self.missing.notes.push(format!(
                 "try `piecework why {name}`, then `piecework rerun {name} --failed`"
             ));
         }
-        self.missing.ensure_empty(self.client, &self.job)
+        self.missing.ensure_empty(client, &self.job)
     }
 }

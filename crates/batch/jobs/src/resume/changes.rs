@@ -6,7 +6,7 @@ use piecework_batch_api::items::ItemIndexes;
 use piecework_content::Digest;
 use piecework_explain::text::{count, neutralize};
 
-/// The most digests that a Job keeps of accepted changes. More changes share digests.
+/// The most digests that a Job keeps of accepted changes. More changes part digests.
 const ACCEPTANCE_GROUPS: u32 = 1024;
 const MAX_LISTED_CHANGES: usize = 8;
 

@@ -1,4 +1,4 @@
-//! Records and compares what all results of one execution depend on: its command, and what that
+//! Records and compares what all results of one run depend on: its command, and what that
 //! uses of the caller's shell and of other Jobs.
 
 use std::{
@@ -148,9 +148,9 @@ async fn read_version(client: &ApiClient, namespace: &str, name: &str) -> Result
         sweep => sweep?,
     };
     let chain = sweep.read_chain().await?;
-    let last = chain.iter().find(|execution| job_spec(&execution.job).completions != Some(0));
+    let last = chain.iter().find(|run| job_spec(&run.job).completions != Some(0));
     let items = sweep.read_list(&sweep.newest).await?;
-    Ok(format!("{:?} {} {:?}", last.map(|execution| execution.uid()), items.indexes, items.lines))
+    Ok(format!("{:?} {} {:?}", last.map(|run| run.uid()), items.indexes, items.lines))
 }
 
 /// Returns the description and the evidence of each change from `earlier` to `job`, apart from

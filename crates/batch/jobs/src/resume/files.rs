@@ -159,16 +159,16 @@ pub(super) fn compare(
     let mut files = HashMap::<PathBuf, Vec<Sighting>>::new();
     let mut overflowed = Vec::new();
     let mut has_unrecorded_successors = false;
-    for (share, summary) in survey.iter() {
-        has_unrecorded_successors |= share.execution.outcome != JobOutcome::Complete;
-        let view = FileView::from_job(&share.execution.job);
-        let current = share.map_own_indexes();
+    for (part, summary) in survey.iter() {
+        has_unrecorded_successors |= part.run.outcome != JobOutcome::Complete;
+        let view = FileView::from_job(&part.run.job);
+        let current = part.map_own_indexes();
         for (line, own) in summary.named_files.iter().rev() {
             let own = ItemIndexes::parse(own).unwrap_or_default();
             let items = own.iter().filter_map(|index| current.get(&index).copied());
             let items = Vec::from_iter(items.filter(|index| done.contains(*index)));
             let Some(observation) = Observation::decode(line) else {
-                changes.add(OVERFLOWED.into(), share.execution.uid().into(), items.iter().copied());
+                changes.add(OVERFLOWED.into(), part.run.uid().into(), items.iter().copied());
                 overflowed.extend(items);
                 continue;
             };

@@ -8,14 +8,14 @@ mod uploads;
 
 use std::{collections::HashMap, os::unix::fs::MetadataExt, path::PathBuf};
 
-use futures::TryStreamExt;
+use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::ResourceExt;
 use piecework_batch_api::{
     extensions::{JobExtensions, SUBMITTED_AT_ANNOTATION},
     history::JobOutcome,
-    items::{ItemIndexes, Parameters},
+    items::{ItemIndexes, ItemSummary, Parameters},
 };
 use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::{count, format_list, neutralize};
@@ -41,8 +41,11 @@ use crate::{
     fields::{find_inputs, reads_stdin, uses_work_directory},
     history::HistoryClient,
     image::CurrentImage,
+    source::{Chunk, Gap, Patience, ReadOptions, Stage},
     submit::{request::SubmitRequest, upload::Upload},
-    sweep::{Execution, ItemList, Remainder, ShareRows, Survey, Sweep, SweepBase, is_here},
+    sweep::{
+        ItemList, Remainder, Survey, Sweep, SweepBase, SweepPart, SweepRows, SweepRun, is_here,
+    },
 };
 
 /// A new command with `--resume`. Its Job has all items.
@@ -67,7 +70,7 @@ pub enum ResumePlan {
 
 /// Narrows the Job to the items that have no current result, and links it to its sweep if there is one.
 ///
-/// Waits for a running execution, unless the request is detached.
+/// Waits for a running run, unless the request is detached.
 ///
 /// # Errors
 ///
@@ -134,12 +137,11 @@ pub async fn plan(
             return Err(refuse(&name, &problem));
         }
     };
-    let done = remainder.place.succeeded;
+    let done = remainder.continuation.succeeded;
     let total = items.indexes.len();
-    sweep.link(command.job, items.number, remainder.place).await?;
+    sweep.link(command.job, items.number, remainder.continuation).await?;
     client.inform(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
-    let base =
-        SweepBase { name, newest: Some(sweep.newest), shares: remainder.shares, replaceable };
+    let base = SweepBase { name, newest: Some(sweep.newest), parts: remainder.parts, replaceable };
     Ok(ResumePlan::Create(base.into()))
 }
 
@@ -153,7 +155,7 @@ async fn select(
     let client = &sweep.reader.client;
     let newest = &sweep.newest.job;
     let survey = sweep.survey(command.job, items, true).await?;
-    let mut damaged = list_damaged(client, &survey).await?;
+    let mut damaged = list_damaged(sweep, &survey).await?;
     let mut collected = None;
     if uses_work_directory(command.job) {
         let store = open_retrying_store(client, &request.namespace).await?;
@@ -216,26 +218,31 @@ async fn select(
 }
 
 /// Reads the large outputs, whose damage the history cannot see, and returns the items that fail.
-async fn list_damaged(client: &ApiClient, survey: &Survey) -> Result<Vec<u32>, Failure> {
-    let history = HistoryClient::new(client);
+async fn list_damaged(sweep: &Sweep, survey: &Survey) -> Result<Vec<u32>, Failure> {
+    let select_large = |(part, summary): (&SweepPart, &ItemSummary)| {
+        part.restrict(&part.select(&ItemIndexes::parse(&summary.large).unwrap_or_default()))
+    };
+    let parts = Vec::from_iter(survey.iter().map(select_large));
+    let history = sweep.reader.history.as_ref();
+    // Damage is expected here, and needs no warning of its own.
+    let client = sweep.reader.client.silence();
+    let mut rows = SweepRows::open(&client, history, &parts, Patience::Brief).await?;
     let mut damaged = Vec::new();
-    for (share, summary) in survey.iter() {
-        let record = share.execution.identify_record();
-        let mut large = share.clone();
-        large.indexes = share.select(&ItemIndexes::parse(&summary.large).unwrap_or_default());
-        let mut rows = ShareRows::new(large.clone());
-        for index in large.indexes.iter() {
-            let row = rows.read(&history, index).await?;
-            let Some(entry) = row.find_chosen() else { continue };
-            let reading = async {
-                history.open_output(&record, entry).await?.try_for_each(async |_| Ok(())).await
-            };
-            match reading.await {
-                Err(failure) if failure.is_retryable() => return Err(failure),
-                result => damaged.extend(result.err().map(|_| index)),
+    for index in rows.list_indexes().iter() {
+        let Some((job, row)) = rows.read(index).await?.pop() else { continue };
+        let Some(entry) = row.find_chosen().cloned() else { continue };
+        let mut output = job.source.read_output(entry, Stage::Finished, ReadOptions::default());
+        while let Some(chunk) = output.next().await {
+            match chunk {
+                Chunk::Gap(Gap::Unavailable) => {
+                    return Err(Failure::Connection(client.warnings().join("; ")));
+                }
+                Chunk::Gap(_) => damaged.push(index),
+                _ => {}
             }
         }
     }
+    rows.release().await;
     Ok(damaged)
 }
 
@@ -261,10 +268,9 @@ async fn find_changes(
     let lists = sources.iter().filter_map(|source| std::fs::canonicalize(source.find_file()?).ok());
     let upload = upload.map(|upload| UploadUse { upload, named, lists: lists.collect(), survey });
     let mut image = CurrentImage::find(client, request, job).await?;
-    for (share, _) in survey.iter() {
-        let earlier = &share.execution.job;
-        let own =
-            ItemIndexes::from_iter(share.indexes.iter().filter(|index| done.contains(*index)));
+    for (part, _) in survey.iter() {
+        let earlier = &part.run.job;
+        let own = ItemIndexes::from_iter(part.indexes.iter().filter(|index| done.contains(*index)));
         if own.is_empty() {
             continue;
         }
@@ -301,15 +307,15 @@ fn has_newer_files(
     files.any(|file| Timestamp::new(file.ctime(), file.ctime_nsec() as i32).ok() > submitted)
 }
 
-/// Returns whether the newest execution is on its way to complete `items`.
+/// Returns whether the newest run is on its way to complete `items`.
 async fn is_running(sweep: &Sweep, items: &ItemList) -> Result<bool, Failure> {
-    let Execution { job, place, .. } = &sweep.newest;
+    let SweepRun { job, continuation, .. } = &sweep.newest;
     let is_stopping =
         job.metadata.deletion_timestamp.is_some() || JobExtensions::from_job(job).cancel;
     let running = sweep.read_list(&sweep.newest).await?;
     Ok(!is_stopping
         && sweep.status().failed == 0
-        && place.unfinished == 0
+        && continuation.unfinished == 0
         && (&running.indexes, &running.lines) == (&items.indexes, &items.lines))
 }
 

@@ -49,14 +49,14 @@ async fn load_upload(store: &dyn BlobStore, job: &Job) -> Result<Option<Snapshot
     load(store, find_annotation(job, UPLOAD_ANNOTATION).unwrap_or_default()).await
 }
 
-/// The files that the executions of a sweep have collected.
+/// The files that the runs of a sweep have collected.
 pub(super) struct Collected {
     store: Arc<dyn BlobStore>,
     /// Those of each item whose result counts. `None` if they are lost.
     current: BTreeMap<u32, Option<Snapshot>>,
     /// The paths of all, with their directories.
     paths: BTreeSet<PathBuf>,
-    /// That of the newest execution. Its files are the user's, even if an item has returned them.
+    /// That of the newest run. Its files are the user's, even if an item has returned them.
     upload: Snapshot,
 }
 
@@ -67,8 +67,8 @@ impl Collected {
         newest: &Job,
     ) -> Result<Self, Failure> {
         let mut roots = Vec::new();
-        for (share, summary) in survey.iter() {
-            let current = share.map_own_indexes();
+        for (part, summary) in survey.iter() {
+            let current = part.map_own_indexes();
             roots.extend(
                 summary.collected.iter().map(|(own, root)| (current.get(own).copied(), root)),
             );
@@ -172,7 +172,7 @@ pub(super) async fn compare(
     let is_small = |entry: &Entry| entry.size() <= MAX_SMALL_FILE_BYTES;
     let equal = snapshot.list_equal(store, upload.directory(), is_small).await;
     let equal = equal.map_err(describe_error)?;
-    let newest = survey.iter().next().map_or(earlier, |(share, _)| &share.execution.job);
+    let newest = survey.iter().next().map_or(earlier, |(part, _)| &part.run.job);
     let newest = load_upload(store, newest).await?.unwrap_or_default();
     let globs = LazyCell::new(|| {
         let words =

@@ -3,13 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_batch_api::{
-    extensions::SUBMITTED_AT_ANNOTATION,
-    history::{GROUP, RESOURCE},
-    items::has_item_records,
-    sweep::Continuation,
-    transfer::find_bucket,
-};
+use piecework_batch_api::{extensions::SUBMITTED_AT_ANNOTATION, sweep::Continuation};
 use piecework_client::{
     clock::{Clock, SystemClock},
     path::{namespace_path, object_path},
@@ -23,12 +17,14 @@ use serde_json::{Value, json};
 use crate::{
     access::job_spec_mut,
     fields::{format_selector, is_command_job, owns},
+    history::HistoryClient,
     requests::decode,
-    sweep::Share,
+    source::{JobSource, Patience},
+    sweep::{SweepPart, SweepRows},
 };
 
 /// A Job created by this run.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct CreatedJob {
     pub object: SelectedObject,
     pub uid: String,
@@ -36,14 +32,14 @@ pub struct CreatedJob {
     pub pods_path: String,
     /// The Job as returned by the server.
     pub job: Job,
-    /// Whether the server has a record of each finished item, so that its Pods supply no results.
-    pub has_records: bool,
+    /// The history of the server or bucket, if there is one.
+    pub history: Option<HistoryClient>,
     /// Whether the server is not piecework.
     pub is_on_kubernetes: bool,
     /// A merge patch that restores the manifest's TTLs, if any was extended.
     pub original_ttl: Option<Value>,
-    /// The results of earlier executions that a resumed run delivers too.
-    pub earlier: Arc<[Share]>,
+    /// The results of earlier runs that a resumed run delivers too.
+    pub earlier: Arc<[SweepPart]>,
 }
 
 impl CreatedJob {
@@ -65,17 +61,33 @@ impl CreatedJob {
         let resource = resources.find_for_object(&stored)?.clone();
         let job = decode(&stored)?;
         Ok(Self {
-            has_records: has_item_records(&job)
-                && (find_bucket(&job).is_some()
-                    || resources.find(&format!("{RESOURCE}.{GROUP}")).is_ok()),
             pods_path: append_query(&pods, &[("labelSelector", &selector)]),
             object: SelectedObject { resource, namespace, name },
             uid,
             job,
             original_ttl,
+            history: None,
             is_on_kubernetes: false,
             earlier: Arc::default(),
         })
+    }
+
+    /// Opens the source of the Job's results, which waits through outages.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the Job cannot be read.
+    pub async fn open_source(&self, client: &ApiClient) -> Result<JobSource, Failure> {
+        JobSource::open(client, self.history.as_ref(), &self.job, true, Patience::Endless).await
+    }
+
+    /// Like [`Self::open_source`], for [`Self::earlier`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of those Jobs cannot be read.
+    pub async fn open_earlier_rows(&self, client: &ApiClient) -> Result<SweepRows, Failure> {
+        SweepRows::open(client, self.history.as_ref(), &self.earlier, Patience::Endless).await
     }
 
     /// Names the Job in messages: a command by its sweep, and a manifest as kubectl does.

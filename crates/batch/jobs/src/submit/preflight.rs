@@ -9,7 +9,7 @@ use k8s_openapi::api::{
 };
 use kube::ResourceExt;
 use piecework_api::node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL};
-use piecework_batch_api::{items::has_item_records, transfer::find_bucket};
+use piecework_batch_api::{items::waits_for_records, transfer::find_bucket};
 use piecework_client::{
     path::{cluster_path, namespace_path},
     untyped::{ApiClient, Failure, watcher::list},
@@ -23,6 +23,7 @@ use crate::{
     fields,
     history::HistoryClient,
     requests::{decode, list_typed},
+    source::ensure_readable,
     submit::request::SubmitRequest,
 };
 
@@ -160,10 +161,12 @@ pub async fn check_history(
     job: &Job,
     request: &SubmitRequest,
 ) -> Result<(), Failure> {
-    if request.detach || !has_item_records(job) {
+    if request.detach || !waits_for_records(job) {
         return Ok(());
     }
-    let Some(history) = HistoryClient::discover(client).await? else { return Ok(()) };
+    let Some(history) = HistoryClient::discover(client).await? else {
+        return ensure_readable(None, job);
+    };
     let Err(failure) = history.find(&job.namespace().unwrap_or_default(), &job.name_any()).await
     else {
         return Ok(());

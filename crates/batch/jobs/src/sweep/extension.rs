@@ -1,4 +1,4 @@
-//! Makes a new Job the next execution of a sweep.
+//! Makes a new Job the next run of a sweep.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ use piecework_client::{
 use piecework_snapshot::named_files::INDEX_OFFSET_VARIABLE;
 use serde_json::json;
 
-use super::{Execution, ItemList, Share, Sweep, confirm_successes};
+use super::{ItemList, Sweep, SweepPart, SweepRun, confirm_successes};
 use crate::{
     access::{
         find_variable, job_spec, job_spec_mut, job_status, main_container, set_annotation,
@@ -33,9 +33,10 @@ use crate::{
     control::ensure_not_held,
     fields::find_inputs,
     requests::get_job,
+    source::ensure_readable,
 };
 
-/// The items that a new execution runs.
+/// The items that a new run runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ItemSelection {
     All,
@@ -44,19 +45,19 @@ pub enum ItemSelection {
     Indexes(ItemIndexes),
 }
 
-/// What a new execution leaves to earlier ones.
+/// What a new run leaves to earlier ones.
 #[derive(Default)]
 pub struct Remainder {
     /// Has everything but the name, number and list.
-    pub place: Continuation,
-    pub shares: Vec<Share>,
+    pub continuation: Continuation,
+    pub parts: Vec<SweepPart>,
 }
 
-/// What the executions of a sweep hold for the items of a list.
+/// What the runs of a sweep hold for the items of a list.
 pub(crate) struct Survey {
     /// Newest first.
-    shares: Vec<Share>,
-    /// One for each share.
+    parts: Vec<SweepPart>,
+    /// One for each part.
     summaries: Vec<ItemSummary>,
     pub succeeded: ItemIndexes,
     /// Those of them whose output is stored.
@@ -65,21 +66,23 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Iterates over the executions, newest first.
-    pub fn iter(&self) -> impl Iterator<Item = (&Share, &ItemSummary)> {
-        self.shares.iter().zip(&self.summaries)
+    /// Iterates over the runs, newest first.
+    pub fn iter(&self) -> impl Iterator<Item = (&SweepPart, &ItemSummary)> {
+        self.parts.iter().zip(&self.summaries)
     }
 }
 
 impl Sweep {
-    /// Checks that a new execution can start.
+    /// Checks that a new run can start.
     ///
     /// # Errors
     ///
     /// Fails if the newest one has not finished, or if a request fails.
     pub async fn ensure_finished(&self) -> Result<(), Failure> {
         let name = self.name();
-        self.reader.ensure_bucket(&self.newest.job)?;
+        if find_bucket(&self.newest.job).is_some() {
+            ensure_readable(self.reader.history.as_ref(), &self.newest.job)?;
+        }
         if self.newest.outcome == JobOutcome::Active {
             ensure_not_held(&format!("job/{name}"), &self.newest.job.metadata)?;
             return Err(Failure::usage(format!(
@@ -95,7 +98,7 @@ impl Sweep {
         Ok(())
     }
 
-    /// Returns whether the newest execution was deleted, and its processes may still write files.
+    /// Returns whether the newest run was deleted, and its processes may still write files.
     pub(crate) async fn is_stopping(&self) -> Result<bool, Failure> {
         if self.newest.outcome != JobOutcome::Interrupted {
             return Ok(false);
@@ -137,15 +140,15 @@ impl Sweep {
             _ => items.indexes.difference(&survey.succeeded),
         };
         let mut remainder = self.narrow(survey, job, items, &selected)?;
-        remainder.place.previous.take_if(|_| !is_alike);
+        remainder.continuation.previous.take_if(|_| !is_alike);
         Ok(remainder)
     }
 
-    /// Returns the number of the newest execution that has run items.
+    /// Returns the number of the newest run that has run items.
     fn find_previous(&self) -> Option<u32> {
         match job_spec(&self.newest.job).completions {
-            Some(0) => self.newest.place.previous,
-            _ => Some(self.newest.place.number),
+            Some(0) => self.newest.continuation.previous,
+            _ => Some(self.newest.continuation.number),
         }
     }
 
@@ -155,7 +158,7 @@ impl Sweep {
         let is_gang = ItemIndexes::from_job(job).is_some();
         let completions = &mut job_spec_mut(job).completions;
         let mut remainder = Remainder::default();
-        remainder.place.previous = self.find_previous();
+        remainder.continuation.previous = self.find_previous();
         let succeeded = match *completions {
             Some(total) if status.outcome == JobOutcome::Complete => total,
             Some(_) if is_gang => 0,
@@ -165,9 +168,9 @@ impl Sweep {
             None => return remainder,
         };
         *completions = Some(completions.unwrap_or(0) - succeeded);
-        remainder.place.succeeded = succeeded.unsigned_abs();
+        remainder.continuation.succeeded = succeeded.unsigned_abs();
         // Without completions, the Job would not show that the sweep has an item.
-        remainder.place.indexes = (!is_gang).then(|| ItemIndexes::from_count(1).to_string());
+        remainder.continuation.indexes = (!is_gang).then(|| ItemIndexes::from_count(1).to_string());
         remainder
     }
 
@@ -189,33 +192,36 @@ impl Sweep {
             )));
         }
         self.separate_indexes(job, items).await?;
-        let shares = self.divide(items).await?;
+        let parts = self.divide(items).await?;
         let mut summaries = Vec::new();
         let mut succeeded = Vec::new();
         let mut whole = Vec::new();
         let mut failed = Vec::new();
-        for share in &shares {
-            let earlier = &share.execution.job;
-            let summary = match has_files || !share.indexes.is_empty() {
-                true => self.summarize(&share.execution, has_files).await?,
+        for part in &parts {
+            let earlier = &part.run.job;
+            let summary = match has_files || !part.indexes.is_empty() {
+                true => self.summarize(&part.run, has_files).await?,
                 false => ItemSummary::default(),
             };
-            succeeded.extend(share.select(&summary.list_succeeded()).iter());
-            succeeded.extend(share.select(&list_counted_successes(earlier)).iter());
+            succeeded.extend(part.select(&summary.list_succeeded()).iter());
+            succeeded.extend(part.select(&list_counted_successes(earlier)).iter());
             if collects_all(earlier, job) {
-                whole.extend(share.select(&summary.list_whole()).iter());
+                whole.extend(part.select(&summary.list_whole()).iter());
             }
-            failed.extend(share.select(&ItemIndexes::failed(earlier)).iter());
+            failed.extend(part.select(&ItemIndexes::failed(earlier)).iter());
             summaries.push(summary);
         }
         let newest = &self.newest;
         // Results in a bucket expire, and must then be computed again.
         let can_expire = find_bucket(&newest.job).is_some();
-        if items.number == newest.place.list && newest.place.has_only_successes() && !can_expire {
+        if items.number == newest.continuation.list
+            && newest.continuation.has_only_successes()
+            && !can_expire
+        {
             // This is known even if their records are gone.
             let own = ItemList::from_job(&newest.job, items.number).indexes;
             succeeded.extend(items.indexes.difference(&own).iter());
-        } else if shares.last().is_some_and(|oldest| oldest.execution.place.previous.is_some()) {
+        } else if parts.last().is_some_and(|oldest| oldest.run.continuation.previous.is_some()) {
             self.reader.client.report(&format!(
                 "Warning: the record of an earlier run of job/{} is gone, so its items count as \
                  not done",
@@ -223,13 +229,13 @@ impl Sweep {
             ));
         }
         let [succeeded, whole, failed] = [succeeded, whole, failed].map(ItemIndexes::from_iter);
-        Ok(Survey { shares, summaries, succeeded, whole, failed })
+        Ok(Survey { parts, summaries, succeeded, whole, failed })
     }
 
-    /// Makes `job` run only the `selected` of `items`, and leaves the others to earlier executions.
+    /// Makes `job` run only the `selected` of `items`, and leaves the others to earlier runs.
     pub(crate) fn narrow(
         &self,
-        Survey { mut shares, succeeded, failed, .. }: Survey,
+        Survey { mut parts, succeeded, failed, .. }: Survey,
         job: &mut Job,
         items: &ItemList,
         selected: &ItemIndexes,
@@ -238,7 +244,7 @@ impl Sweep {
         let others = items.indexes.difference(selected);
         let unsuccessful = others.difference(&succeeded);
         let unfinished = unsuccessful.difference(&failed).len();
-        let place = Continuation {
+        let continuation = Continuation {
             indexes: (!others.is_empty()).then(|| items.indexes.to_string()),
             succeeded: others.len() - unsuccessful.len(),
             failed: unsuccessful.len() - unfinished,
@@ -246,9 +252,9 @@ impl Sweep {
             previous: self.find_previous(),
             ..Continuation::default()
         };
-        shares.iter_mut().for_each(|share| share.indexes = share.indexes.difference(selected));
-        shares.retain(|share| !share.indexes.is_empty());
-        Ok(Remainder { place, shares })
+        parts.iter_mut().for_each(|part| part.indexes = part.indexes.difference(selected));
+        parts.retain(|part| !part.indexes.is_empty());
+        Ok(Remainder { continuation, parts })
     }
 
     /// Keeps an item from seeing an index under which another value has run, because it could
@@ -281,17 +287,13 @@ impl Sweep {
         Ok(())
     }
 
-    /// Returns an empty summary unless records decide the items of `execution`.
-    async fn summarize(
-        &self,
-        execution: &Execution,
-        has_files: bool,
-    ) -> Result<ItemSummary, Failure> {
+    /// Returns an empty summary unless records decide the items of `run`.
+    async fn summarize(&self, run: &SweepRun, has_files: bool) -> Result<ItemSummary, Failure> {
         let history = self.reader.history.as_ref();
-        let Some(history) = history.filter(|_| ItemRules::succeeds_once(&execution.job)) else {
+        let Some(history) = history.filter(|_| ItemRules::succeeds_once(&run.job)) else {
             return Ok(ItemSummary::default());
         };
-        match history.summarize_items(&execution.identify_record(), has_files).await {
+        match history.summarize_items(&run.identify_record(), has_files).await {
             Err(failure) if failure.is_not_found() => Ok(ItemSummary::default()),
             result => result,
         }
@@ -302,11 +304,11 @@ impl Sweep {
         &self,
         job: &mut Job,
         list: u32,
-        place: Continuation,
+        continuation: Continuation,
     ) -> Result<(), Failure> {
         let reader = &self.reader;
         let original = find_original_uid(&self.newest.job);
-        let mut number = self.newest.place.number;
+        let mut number = self.newest.continuation.number;
         // Another sweep can have the same name. A rival in this one must cause a conflict.
         let name = loop {
             number = number.checked_add(1).ok_or_else(|| Failure::usage("too many reruns"))?;
@@ -318,8 +320,9 @@ impl Sweep {
             }
         };
         let list = if list == ItemList::NEW { number } else { list };
-        let place = Continuation { name: self.name().to_owned(), number, list, ..place };
-        set_annotation(job, SWEEP_ANNOTATION, json!(place).to_string());
+        let continuation =
+            Continuation { name: self.name().to_owned(), number, list, ..continuation };
+        set_annotation(job, SWEEP_ANNOTATION, json!(continuation).to_string());
         set_annotation(job, RERUN_OF_ANNOTATION, original);
         job.labels_mut().insert(RERUN_OF_LABEL.into(), original.into());
         rename(job, &name)
@@ -340,26 +343,26 @@ fn list_counted_successes(job: &Job) -> ItemIndexes {
     }
 }
 
-/// The state of a sweep from which a new execution was planned.
+/// The state of a sweep from which a new run was planned.
 #[derive(Debug, Clone, Default)]
 pub struct SweepBase {
     pub name: String,
     /// `None` if the new Job is the first of this name in the current directory.
-    pub newest: Option<Execution>,
+    pub newest: Option<SweepRun>,
     /// The earlier results that the run delivers with its own, as with `--resume`.
-    pub shares: Vec<Share>,
+    pub parts: Vec<SweepPart>,
     /// The downloaded files of the results that the new Job replaces. The history has them too.
     pub replaceable: Vec<PathBuf>,
 }
 
 impl SweepBase {
-    /// Checks for an execution that has come since, and may no longer occupy its name.
+    /// Checks for a run that has come since, and may no longer occupy its name.
     ///
     /// # Errors
     ///
     /// Fails if there is one, or if a request fails.
     pub async fn ensure_current(&self, client: &ApiClient, namespace: &str) -> Result<(), Failure> {
-        let reference = self.newest.as_ref().map_or(&*self.name, Execution::uid);
+        let reference = self.newest.as_ref().map_or(&*self.name, SweepRun::uid);
         let current = match Sweep::find(&client.silence(), namespace, reference).await {
             Err(failure) if failure.is_not_found() => return Ok(()),
             sweep => sweep?.advance().await?.newest,

@@ -1,9 +1,10 @@
-//! Finds the sweep that a name means, and the executions that hold its results (ADR 0066).
+//! Finds the sweep that a name means, and the runs that hold its results (ADR 0066).
 
 mod confirmation;
-mod execution;
 mod extension;
-mod shares;
+mod parts;
+mod rows;
+mod run;
 #[cfg(test)]
 mod tests;
 
@@ -26,18 +27,19 @@ use piecework_explain::text::neutralize;
 pub(crate) use self::extension::{Remainder, Survey};
 pub use self::{
     confirmation::confirm_successes,
-    execution::{Execution, ExecutionReader, add_archived_successes, recount_successes},
     extension::{ItemSelection, SweepBase},
-    shares::{ItemList, Share, ShareRows},
+    parts::{ItemList, SweepPart},
+    rows::{SweepJob, SweepRows},
+    run::{RunReader, SweepRun, add_archived_successes, recount_successes},
 };
-use crate::history::HistoryClient;
+use crate::{history::HistoryClient, source::Patience};
 
 /// A Job and its reruns.
 pub struct Sweep {
-    pub reader: ExecutionReader,
-    /// The execution that describes the sweep.
-    pub newest: Execution,
-    /// The UID of each known execution, by number.
+    pub reader: RunReader,
+    /// The run that describes the sweep.
+    pub newest: SweepRun,
+    /// The UID of each known run, by number.
     pub uids: BTreeMap<u32, String>,
 }
 
@@ -58,7 +60,7 @@ impl Sweep {
     ) -> Result<Self, Failure> {
         let history = HistoryClient::discover(client).await?;
         // It holds several Jobs, which would enlarge the future of every caller.
-        let reader = ExecutionReader::new(client, namespace, history);
+        let reader = RunReader::new(client, namespace, history);
         let mut sweep = Box::pin(Self::read(reader, reference)).await?;
         sweep.reader.history.take_if(|history| !history.covers(&sweep.newest.job));
         Ok(sweep)
@@ -74,11 +76,11 @@ impl Sweep {
         namespace: &str,
         reference: &str,
     ) -> Result<Self, Failure> {
-        Box::pin(Self::read(ExecutionReader::new(client, namespace, None), reference)).await
+        Box::pin(Self::read(RunReader::new(client, namespace, None), reference)).await
     }
 
     /// Like [`Self::find`], but falls back to [`Self::find_existing`]. It then also returns the
-    /// failure of the history, which may hide a later execution.
+    /// failure of the history, which may hide a later run.
     ///
     /// # Errors
     ///
@@ -99,7 +101,7 @@ impl Sweep {
         }
     }
 
-    async fn read(reader: ExecutionReader, reference: &str) -> Result<Self, Failure> {
+    async fn read(reader: RunReader, reference: &str) -> Result<Self, Failure> {
         // The name of the original means the whole sweep, so it needs another one for itself.
         let original = reference.strip_suffix(&format!("{NAME_INFIX}0"));
         let reference = original.unwrap_or(reference);
@@ -112,19 +114,19 @@ impl Sweep {
         if named.job.name_any() == reference {
             named = prefer_current_directory(&reader, named).await?;
         }
-        let uids = list_executions(&reader, find_original_uid(&named.job)).await?;
+        let uids = list_runs(&reader, find_original_uid(&named.job)).await?;
         let sweep = Self { reader, newest: named, uids };
-        if sweep.newest.place.number == 0 && original.is_none() {
+        if sweep.newest.continuation.number == 0 && original.is_none() {
             sweep.advance().await
         } else {
             Ok(sweep)
         }
     }
 
-    /// Moves on to the last execution, even if an earlier rerun was named.
+    /// Moves on to the last run, even if an earlier rerun was named.
     pub async fn advance(mut self) -> Result<Self, Failure> {
         if let Some((&number, uid)) = self.uids.last_key_value()
-            && number > self.newest.place.number
+            && number > self.newest.continuation.number
         {
             self.newest = self.reader.get(uid).await?;
         }
@@ -133,7 +135,7 @@ impl Sweep {
 
     /// Returns the name of the original Job.
     pub fn name(&self) -> &str {
-        &self.newest.place.name
+        &self.newest.continuation.name
     }
 
     /// Returns the name, total and outcome.
@@ -141,18 +143,31 @@ impl Sweep {
         SweepStatus::from_job(&self.newest.job, self.newest.outcome)
     }
 
-    /// Returns the executions whose results can count, newest first.
-    pub async fn read_chain(&self) -> Result<Vec<Execution>, Failure> {
+    /// Opens the rows of `parts`, which come from [`Self::read_parts`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of their Jobs cannot be read.
+    pub async fn open_rows(
+        &self,
+        parts: &[SweepPart],
+        patience: Patience,
+    ) -> Result<SweepRows, Failure> {
+        SweepRows::open(&self.reader.client, self.reader.history.as_ref(), parts, patience).await
+    }
+
+    /// Returns the runs whose results can count, newest first.
+    pub async fn read_chain(&self) -> Result<Vec<SweepRun>, Failure> {
         let mut chain = vec![self.newest.clone()];
-        let mut previous = self.newest.place.previous;
-        // A missing execution may have superseded the results of those before it.
+        let mut previous = self.newest.continuation.previous;
+        // A missing run may have superseded the results of those before it.
         while let Some(uid) = previous.and_then(|number| self.uids.get(&number)) {
-            let execution = match self.reader.get(uid).await {
+            let run = match self.reader.get(uid).await {
                 Err(failure) if failure.is_not_found() => break,
                 result => result?,
             };
-            previous = execution.place.previous.filter(|number| Some(*number) < previous);
-            chain.push(execution);
+            previous = run.continuation.previous.filter(|number| Some(*number) < previous);
+            chain.push(run);
         }
         Ok(chain)
     }
@@ -171,10 +186,7 @@ pub fn was_started_here(record: &JobRecord) -> bool {
 }
 
 /// Replaces the last Job of a name with the last one from the current directory, if there is one.
-async fn prefer_current_directory(
-    reader: &ExecutionReader,
-    last: Execution,
-) -> Result<Execution, Failure> {
+async fn prefer_current_directory(reader: &RunReader, last: SweepRun) -> Result<SweepRun, Failure> {
     let Some(directory) = last.directory().filter(|path| !is_here(Some(path))) else {
         return Ok(last);
     };
@@ -194,10 +206,7 @@ async fn prefer_current_directory(
 }
 
 /// Finds a sweep of the current directory whose original is gone.
-async fn find_by_reruns(
-    reader: &ExecutionReader,
-    name: &str,
-) -> Result<Option<Execution>, Failure> {
+async fn find_by_reruns(reader: &RunReader, name: &str) -> Result<Option<SweepRun>, Failure> {
     let Some(history) = &reader.history else {
         let path = append_query(
             &namespace_path::<Job>(&reader.namespace),
@@ -205,8 +214,11 @@ async fn find_by_reruns(
         );
         let (jobs, _) = list(&reader.client, &path).await.unwrap_or_default();
         let reruns = jobs.into_iter().filter_map(|job| reader.add_existing(job).ok());
-        let reruns = reruns.filter(|rerun| rerun.place.name == name && is_here(rerun.directory()));
-        return Ok(reruns.max_by_key(|rerun| (rerun.job.creation_timestamp(), rerun.place.number)));
+        let reruns =
+            reruns.filter(|rerun| rerun.continuation.name == name && is_here(rerun.directory()));
+        return Ok(
+            reruns.max_by_key(|rerun| (rerun.job.creation_timestamp(), rerun.continuation.number))
+        );
     };
     let mut reruns = history.list(Some(&reader.namespace), RERUN_OF_LABEL, "");
     while let Ok(Some(record)) = reruns.try_next().await {
@@ -217,8 +229,8 @@ async fn find_by_reruns(
     Ok(None)
 }
 
-async fn list_executions(
-    reader: &ExecutionReader,
+async fn list_runs(
+    reader: &RunReader,
     original_uid: &str,
 ) -> Result<BTreeMap<u32, String>, Failure> {
     let selector = format!("{RERUN_OF_LABEL}={original_uid}");
@@ -234,7 +246,7 @@ async fn list_executions(
     for manifest in existing {
         let rerun = reader.add_existing(manifest)?;
         if find_original_uid(&rerun.job) == original_uid {
-            uids.insert(rerun.place.number, rerun.uid().to_owned());
+            uids.insert(rerun.continuation.number, rerun.uid().to_owned());
         }
     }
     uids.insert(0, original_uid.to_owned());
@@ -242,7 +254,7 @@ async fn list_executions(
 }
 
 /// Lists the records that match a field selector, newest first.
-async fn list_records(reader: &ExecutionReader, fields: &str) -> Result<Vec<JobRecord>, Failure> {
+async fn list_records(reader: &RunReader, fields: &str) -> Result<Vec<JobRecord>, Failure> {
     let Some(history) = &reader.history else { return Ok(Vec::new()) };
     ignore_denial(history.list(Some(&reader.namespace), "", fields).try_collect().await)
 }

@@ -86,8 +86,8 @@ impl Server {
     }
 
     async fn list_shares(&self) -> Vec<Vec<u32>> {
-        let (_, shares) = self.find().await.read_shares().await.unwrap();
-        shares.iter().map(|share| share.indexes.iter().collect()).collect()
+        let (_, parts) = self.find().await.read_parts().await.unwrap();
+        parts.iter().map(|part| part.indexes.iter().collect()).collect()
     }
 }
 

@@ -99,6 +99,11 @@ impl IndexSet {
         Self::from_ascending(remaining.map(StepRange::single))
     }
 
+    /// Returns the indexes that are in both sets.
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.difference(&self.difference(other))
+    }
+
     /// Returns the number of indexes.
     pub fn len(&self) -> u32 {
         self.ranges.last().map_or(0, |(before, range)| before + range.len())

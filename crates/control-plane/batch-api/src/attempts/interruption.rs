@@ -22,7 +22,7 @@ pub fn is_command(metadata: &ObjectMeta) -> bool {
 /// Returns whether the items of a Job's Pod are done only once the history has them (ADR 0065).
 pub fn needs_record(pod: &Pod) -> bool {
     let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
-    is_command(&pod.metadata) && policy == Some("Never")
+    (is_command(&pod.metadata) || is_batch(pod)) && policy == Some("Never")
 }
 
 /// Returns whether the Pod's current item runs again without using a retry. The answer is final

@@ -24,9 +24,7 @@ pub use inputs::{
 };
 pub use parameters::Parameters;
 pub use placeholder::{PathPart, Placeholder};
-pub use rows::{
-    ItemChanges, ItemOutcome, ItemRow, ItemRules, ItemSummary, explains_success, has_item_records,
-};
+pub use rows::{ItemChanges, ItemOutcome, ItemRow, ItemRules, ItemSummary, waits_for_records};
 
 /// The indexes that commands and the history show. Completion `n` runs the `n`th lowest.
 pub type ItemIndexes = piecework_api::index_set::IndexSet;

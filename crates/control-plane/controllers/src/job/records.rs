@@ -55,7 +55,7 @@ pub async fn complete_pods(
 
 async fn list_attempts(client: &Client, job: &Job, pod: &Pod) -> kube::Result<Vec<Attempt>> {
     let path = format!(
-        "/apis/{GROUP}/{VERSION}/namespaces/{}/{RESOURCE}/{}/attempts?settled=true&pod={}",
+        "/apis/{GROUP}/{VERSION}/namespaces/{}/{RESOURCE}/{}/attempts?synced=true&pod={}",
         escape(&job.namespace().unwrap_or_default()),
         escape(ownership::uid(&job.metadata)),
         escape(&pod.name_any()),

@@ -143,7 +143,9 @@ pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), F
         let render = if options.has_format("json") { json::format_pretty } else { yaml::render };
         terminal.write_line(render(&job).trim_end())
     } else {
-        runs.retain(|run| Continuation::from_record(run).number <= sweep.newest.place.number);
+        runs.retain(|run| {
+            Continuation::from_record(run).number <= sweep.newest.continuation.number
+        });
         show_job(context, &history, &sweep, &runs, &options).await
     }
 }

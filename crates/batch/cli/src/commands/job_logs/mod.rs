@@ -1,328 +1,294 @@
-//! `logs job/NAME` across attempts: reads the history, and the Pods for whatever it lacks.
+//! `logs job/NAME` across attempts.
 //!
 //! Each attempt is printed once, and output that is missing fails the command.
 
 mod printer;
 
-use clap::Args;
-use futures::TryStreamExt;
+use std::{future::pending, sync::Arc};
+
 use piecework_batch_api::{
-    history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord},
-    items::{ItemIndexes, Parameters, has_item_records},
+    history::{AttemptEntry, JobOutcome},
+    items::{ItemIndexes, ItemRow},
 };
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    access::job_spec,
-    fields::uses_batches,
-    history::{AttemptFilter, HistoryClient, parse_job},
-    lease::ReaderLease,
+    access::{job_spec, job_status, pod_spec},
+    fields::{is_command_job, uses_batches},
+    history::parse_job,
+    limits::ITEM_PAGE_ROWS,
     output::{
-        job_reader::JobLogReader, missing::suggest_rerun, sources::JobSources, stream::ReadOptions,
+        missing::{MissingOutput, suggest_rerun},
+        reader::{AttemptSelection, OutputOrder, OutputReader},
     },
-    sweep::{Share, Sweep},
+    requests::has_pods,
+    source::{JobSource, Patience, ReadOptions},
+    sweep::{Sweep, SweepPart, SweepRows, SweepRun},
 };
 
 use self::printer::Printer;
 use super::{logs::select_containers, select::resolve_namespace};
 use crate::{Context, options::LogsOptions};
 
-/// The options of `logs` that select attempts of a Job.
-#[derive(Debug, Clone, Default, Args)]
-#[group(multiple = true, conflicts_with_all = ["selector", "previous"])]
-pub struct JobLogsOptions {
-    /// Show every attempt of every container of the Job in index order, also after its deletion.
-    /// With --follow, then show output as it arrives until the Job ends.
-    #[arg(long)]
-    pub all: bool,
-    /// Like --all, for these items only, such as 3,7-9.
-    #[arg(long, value_name = "INDEXES")]
-    pub index: Option<ItemIndexes>,
-    /// Like --all, for failed attempts only.
-    #[arg(long)]
-    pub failed: bool,
-    /// Print the Job's attempts as JSON, each with its output in `text`.
-    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"])]
-    #[arg(conflicts_with_all = ["follow", "prefix"])]
-    pub output: Option<String>,
-}
-
-impl JobLogsOptions {
-    /// Returns `true` if any of the options is given.
-    pub fn is_set(&self) -> bool {
-        self.all || self.index.is_some() || self.failed || self.output.is_some()
-    }
-}
-
-/// The executions of a sweep that have the selected items.
-struct SweepSources {
-    sweep: Sweep,
-    /// The selected item, if it is not all.
-    index: Option<u32>,
-    /// Newest first, and never empty. One without a share is read as a whole.
-    executions: Vec<(JobSources, Option<Share>)>,
-    /// The selected items whose execution is gone.
-    unrecorded: ItemIndexes,
-}
-
-impl SweepSources {
-    async fn find(
-        context: &Context,
-        options: &LogsOptions,
-        name: &str,
-        index: Option<u32>,
-    ) -> Result<Self, Failure> {
-        let namespace = resolve_namespace(context, &options.scope);
-        let (sweep, failure) = Sweep::find_available(&context.client, namespace, name).await?;
-        if let Some(failure) = failure.filter(|_| has_item_records(&sweep.newest.job)) {
-            let message = format!("cannot read the records of job/{name}: {failure}");
-            return Err(Failure::Incomplete(message));
-        }
-        let mut executions = Vec::new();
-        let mut unrecorded = ItemIndexes::default();
-        if sweep.newest.place.previous.is_some() {
-            let (items, shares) = sweep.read_shares().await?;
-            unrecorded = match index {
-                None => items,
-                Some(index) if items.contains(index) => ItemIndexes::from_iter([index]),
-                Some(index) => {
-                    return Err(Failure::Usage(format!(
-                        "job/{name} has no index {index}: its indexes are {items}"
-                    )));
-                }
-            };
-            for share in shares {
-                let rest = unrecorded.difference(&share.indexes);
-                let job = &share.execution.job;
-                if ItemIndexes::from_job(job).is_none() && !has_item_records(job) {
-                    // The completions of a manifest without indexes add up.
-                    executions.push((sweep.reader.locate_output(&share.execution).await?, None));
-                } else if rest.len() < unrecorded.len() {
-                    executions
-                        .push((sweep.reader.locate_output(&share.execution).await?, Some(share)));
-                }
-                unrecorded = rest;
-            }
-        }
-        if executions.is_empty() && !unrecorded.is_empty() {
-            return Err(Failure::Incomplete(format!(
-                "the selected output of job/{name} is no longer stored; to compute it again: {}",
-                suggest_rerun(&sweep.reader.client, &sweep.newest.job, &unrecorded)
-            )));
-        } else if executions.is_empty() {
-            executions.push((sweep.reader.locate_output(&sweep.newest).await?, None));
-        }
-        Ok(Self { sweep, index, executions, unrecorded })
-    }
-
-    async fn print(&self, context: &Context, options: &LogsOptions) -> Result<(), Failure> {
-        let (newest, (first, _)) = (&self.sweep.newest, &self.executions[0]);
-        let printer = Printer::new(&context.terminal, options, Parameters::from_job(&first.job));
-        let mut readers = Vec::new();
-        let mut leases = Vec::new();
-        for (sources, share) in &self.executions {
-            readers.push(create_reader(
-                context,
-                options,
-                sources,
-                share.as_ref(),
-                self.index,
-                &printer,
-            )?);
-            if let Some((_, record)) = sources.archive.as_ref().filter(|_| sources.has_records()) {
-                leases.push(ReaderLease::acquire(&context.client, record).await);
-            }
-        }
-        let follows = options.follow && first.job.metadata.uid == newest.job.metadata.uid;
-        JobLogReader::print_sweep(&readers, !follows).await?;
-        if follows {
-            readers[0].follow().await?;
-            // Pods can be removed before their logs are opened.
-            readers[0].print_existing(true).await?;
-        }
-        for lease in leases {
-            lease.release().await;
-        }
-        readers.iter().for_each(JobLogReader::compare_with_status);
-        JobLogReader::finish(&readers, &self.unrecorded)?;
-        self.check_reachable(context, options)
-    }
-
-    /// Reports a Job whose running attempts cannot be read. That fails `--follow`.
-    fn check_reachable(&self, context: &Context, options: &LogsOptions) -> Result<(), Failure> {
-        let newest = &self.sweep.newest;
-        let name = self.sweep.name();
-        if newest.outcome == JobOutcome::Active && !newest.exists {
-            let problem =
-                format!("job/{name} is still running elsewhere; only finished attempts are shown");
-            if options.follow {
-                return Err(Failure::Incomplete(problem));
-            }
-            context.terminal.write_stderr_line(&format!("Warning: {problem}"));
-        }
-        Ok(())
-    }
-}
-
-/// Returns [`Failure::Usage`] if the options are malformed or do not fit the Job.
-fn create_reader<'a>(
+/// One use of the command for a Job.
+struct JobLogs<'a> {
     context: &'a Context,
-    options: &LogsOptions,
-    sources: &'a JobSources,
-    share: Option<&Share>,
-    index: Option<u32>,
-    printer: &'a Printer<'a>,
-) -> Result<JobLogReader<'a, Printer<'a>>, Failure> {
-    let filter = AttemptFilter {
-        index: index.map(|index| share.map_or(index, |own| own.find_own_index(index))),
-        container: options.named_container().cloned(),
-        failed: options.job.failed,
-        ..AttemptFilter::default()
-    };
-    sources.validate(&filter)?;
-    let since = match &options.since_time {
-        Some(text) => Some(text.parse().map_err(|_| {
-            Failure::Usage(format!(
-                "invalid --since-time {text:?}: expected a time such as 2030-01-31T12:00:00Z"
-            ))
-        })?),
-        None => options.since.and_then(|age| context.clock.now().checked_sub(age).ok()),
-    };
-    let mut read = ReadOptions {
-        since,
-        timestamps: options.timestamps,
-        tail_lines: options.tail.and_then(|tail| tail.try_into().ok()),
-        limit_bytes: printer.limit_bytes,
-        retain_rotated: true,
-        ..ReadOptions::default()
-    };
-    // As in kubectl, these options apply to the merged streams.
-    let is_filtered =
-        since.is_some() || read.timestamps || read.tail_lines.or(read.limit_bytes).is_some();
-    read.separate_streams = options.job.is_set() && !is_filtered && printer.separates_streams();
-    Ok(JobLogReader::new(&context.client, sources, share, filter, read, printer))
+    options: &'a LogsOptions,
+    sweep: Sweep,
+    printer: Arc<Printer>,
 }
 
-/// Prints the attempts that [`JobLogsOptions`] select.
+/// Prints the logs of a Job. Returns `false` if the caller should read a Pod instead, as kubectl
+/// does. `options.target` then names the Job of the sweep that has the Pod.
 ///
 /// # Errors
 ///
 /// Fails if the Job, index or container does not exist, or if output is missing.
-pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<(), Failure> {
-    let name = parse_job(options.target.as_deref().unwrap_or_default())?;
-    let print = async |index| {
-        SweepSources::find(context, options, &name, index).await?.print(context, options).await
+pub async fn print(context: &Context, options: &mut LogsOptions) -> Result<bool, Failure> {
+    let target = options.target.as_deref().unwrap_or_default();
+    let name = match parse_job(target) {
+        name if options.job.is_set() => name?,
+        Ok(name) if target.contains('/') => name,
+        _ => return Ok(false),
     };
-    let Some(indexes) = &options.job.index else { return print(None).await };
-    if indexes.is_empty() || (options.follow && indexes.len() > 1) {
-        return Err(Failure::usage("--index needs an index, and with --follow only one"));
+    let namespace = resolve_namespace(context, &options.scope);
+    let (sweep, failure) = Sweep::find_available(&context.client, namespace, &name).await?;
+    if let Some(failure) = failure {
+        // The failing history may hide a later run, whose results replace these.
+        context.client.warn_once(&format!("cannot read the records of job/{name}: {failure}"));
     }
-    let mut missing = Vec::new();
-    for index in indexes.iter() {
-        match print(Some(index)).await {
-            Err(failure @ Failure::Incomplete(_)) => missing.push(failure),
-            result => result?,
-        }
-    }
-    Failure::combine(missing)
-}
+    let (indexes, parts) = sweep.read_parts().await?;
+    // A rerun that found nothing to do has no logs.
+    let has_items = |part: &&SweepPart| job_spec(&part.run.job).completions != Some(0);
+    let latest = parts.iter().find(has_items).map_or(&sweep.newest, |part| &part.run);
+    let latest = latest.clone();
+    options.target =
+        Some(format!("job/{}", latest.job.metadata.name.as_deref().unwrap_or_default()));
 
-/// Serves a plain `logs job/NAME` from the history if the Job has no Pods left. Returns `false` if
-/// the caller should read a Pod instead, of the execution that `options.target` then names.
-///
-/// # Errors
-///
-/// Fails if the Job does not exist or has no such attempt, or if the output cannot be read.
-pub async fn print_if_archived(
-    context: &Context,
-    options: &mut LogsOptions,
-) -> Result<bool, Failure> {
-    let target = options.target.as_deref().filter(|target| target.contains('/'));
-    let Some(Ok(name)) = target.map(parse_job) else { return Ok(false) };
-    let found = SweepSources::find(context, options, &name, None).await?;
-    let (sources, _) = &found.executions[0];
-    options.target = Some(format!("job/{}", sources.name));
-    let options = &*options;
-    if options.all_pods && !options.previous && found.sweep.newest.place.previous.is_some() {
-        return found.print(context, options).await.map(|()| true);
-    }
-    let Some((history, record)) = &sources.archive else { return Ok(false) };
-    // A run keeps the output of commands only in their journals, not in the logs of Pods.
-    let follows_items = options.follow && found.sweep.status().items > Some(1);
-    let is_live = context.is_run || (follows_items && record.outcome == JobOutcome::Active);
-    if is_live && sources.has_records() && !options.previous {
-        return found.print(context, options).await.map(|()| true);
-    }
-    let awaits_pod =
-        record.outcome == JobOutcome::Active && (options.follow || record.totals.attempts == 0);
-    if sources.is_named_job && (awaits_pod || sources.has_pods(&context.client).await?) {
-        if let Some(items @ 2..) = found.sweep.status().items.filter(|_| !options.all_pods) {
-            let part = if uses_batches(&sources.job) { "one batch of the" } else { "one of" };
+    let printer = Arc::new(Printer::new(&context.terminal, options));
+    let logs = JobLogs { context, options, sweep, printer };
+    let has_reruns = logs.sweep.newest.continuation.previous.is_some();
+    // A local run keeps the output of a command only in its history, not in the logs of Pods.
+    let needs_all = (options.follow && latest.is_active())
+        || (options.all_pods && has_reruns)
+        || (context.is_run && is_command_job(&latest.job));
+    if options.job.is_set() || (needs_all && !options.previous) {
+        logs.print_all(indexes, parts).await?;
+    } else if latest.exists && (has_pods(&context.client, &latest.job).await? || logs.awaits_pod())
+    {
+        if let Some(items @ 2..) = logs.sweep.status().items.filter(|_| !options.all_pods) {
+            let part = if uses_batches(&latest.job) { "one batch of the" } else { "one of" };
             context.terminal.write_stderr_line(&format!(
                 "Showing {part} {items} items; use --all, --index N or --failed for others"
             ));
         }
         return Ok(false);
-    }
-    if options.all_pods && options.previous {
+    } else if options.all_pods && options.previous {
         return Err(Failure::Usage(format!(
             "job/{name} has no Pods left: use --all instead of --all-pods --previous"
         )));
-    } else if options.all_pods {
-        return found.print(context, options).await.map(|()| true);
+    } else if options.all_pods || options.follow {
+        logs.print_all(indexes, parts).await?;
+    } else {
+        logs.print_example(&latest, &parts).await?;
     }
-    let printer = Printer::new(&context.terminal, options, Parameters::from_job(&sources.job));
-    let reader = create_reader(context, options, sources, None, None, &printer)?;
-    let attempts = list_example_pod(history, record).await?;
-    let containers = select_containers(context, options, &job_spec(&sources.job).template)?;
-    let selected: Vec<&AttemptEntry> = containers
-        .iter()
-        .filter_map(|container| {
-            let restarts = attempts.iter().filter(|entry| entry.attempt.container == *container);
-            restarts.rev().nth(usize::from(options.previous))
-        })
-        .collect();
-    let archives = found.executions.iter().filter_map(|(sources, _)| sources.archive.as_ref());
-    let total: u64 = archives.map(|(_, record)| record.totals.attempts).sum();
-    let Some(first) = selected.first() else {
-        return Err(Failure::usage(format!(
-            "job/{name} has no Pods and no such attempt in its history ({total} recorded, {} \
-             dropped); see `piecework history {name}`",
-            record.dropped.attempts
-        )));
-    };
-    if total > selected.len() as u64 {
-        context.terminal.write_stderr_line(&format!(
-            "Found {total} attempts in the history, using pod/{}; use --all, --index N or --failed \
-             for others",
-            first.attempt.pod
-        ));
-    }
-    for entry in selected {
-        reader.print_archived(entry).await?;
-    }
-    JobLogReader::finish(&[reader], &ItemIndexes::default())?;
-    found.check_reachable(context, options).map(|()| true)
+    Ok(true)
 }
 
-/// Returns the attempts of one Pod: the latest of the first item, or of the first failed item if
-/// the Job failed.
-async fn list_example_pod(
-    history: &HistoryClient,
-    record: &JobRecord,
-) -> Result<Vec<AttemptEntry>, Failure> {
-    let failed = record.outcome == JobOutcome::Failed && record.totals.failed_attempts > 0;
-    let mut entries =
-        history.list_attempts(record, &AttemptFilter { failed, ..Default::default() });
-    let mut latest: Option<Attempt> = None;
-    while let Some(AttemptEntry { attempt, .. }) = entries.try_next().await? {
-        match &latest {
-            _ if attempt.container_role == ContainerRole::Child => {}
-            Some(latest) if latest.index != attempt.index => break,
-            Some(_) if attempt.container_role != ContainerRole::Main => {}
-            _ => latest = Some(attempt),
+impl JobLogs<'_> {
+    /// Returns whether the Job has yet to create its first Pod.
+    fn awaits_pod(&self) -> bool {
+        let status = job_status(&self.sweep.newest.job);
+        self.sweep.newest.is_active() && status.succeeded.or(status.failed).is_none()
+    }
+
+    async fn print_all(&self, all: ItemIndexes, parts: Vec<SweepPart>) -> Result<(), Failure> {
+        let selection = self.select_attempts(&all)?;
+        let selected = selection.indexes.clone().unwrap_or(all);
+        let parts = Vec::from_iter(parts.iter().map(|part| part.restrict(&selected)));
+        let newest = &self.sweep.newest;
+        let follows = self.options.follow && newest.is_active() && newest.exists;
+        let patience = if follows { Patience::Endless } else { Patience::Brief };
+        let mut rows = self.sweep.open_rows(&parts, patience).await?;
+        let unrecorded = selected.difference(&rows.list_indexes());
+        if !selected.is_empty() && unrecorded == selected {
+            return Err(Failure::Incomplete(format!(
+                "the selected output of job/{} is no longer stored; to compute it again: {}",
+                self.sweep.name(),
+                suggest_rerun(&self.context.client, &newest.job, &unrecorded)
+            )));
+        }
+        if self.sweep.reader.history.is_none() {
+            self.context.client.warn_once(&format!(
+                "no history of job/{} is available, so only its existing Pods are shown",
+                self.sweep.name()
+            ));
+        }
+        if selection.only_failed {
+            rows.retain_failed().await;
+        }
+        let mut reader = self.create_reader(selection)?;
+        let source = rows.find_active().filter(|_| follows).cloned();
+        let printing = async {
+            reader.print_existing(&mut rows, follows).await?;
+            let Some(source) = source else { return Ok(()) };
+            reader.follow(&source, &mut SweepRows::default(), pending()).await
+        };
+        let result = printing.await;
+        rows.release().await;
+        result?;
+        let mut missing = reader.finish();
+        unrecorded.iter().for_each(|index| missing.add_unrecorded(Some(index)));
+        if self.options.job.index.is_none() || self.printer.is_empty() {
+            missing.notes.extend(newest.abandonment.clone());
+        }
+        self.finish(missing)
+    }
+
+    /// Returns [`Failure::Usage`] if the Job lacks the selected items or container.
+    fn select_attempts(&self, all: &ItemIndexes) -> Result<AttemptSelection, Failure> {
+        let job = &self.sweep.newest.job;
+        let reject = |problem| Err(Failure::Usage(format!("job/{} {problem}", self.sweep.name())));
+        let pod = pod_spec(job);
+        let containers = pod.init_containers.iter().flatten().chain(&pod.containers);
+        let names = Vec::from_iter(containers.map(|container| container.name.clone()));
+        let containers = match self.options.named_container() {
+            Some(name) if !names.contains(name) => {
+                return reject(format!(
+                    "has no container {name:?}: use one of {}",
+                    names.join(", ")
+                ));
+            }
+            None if self.options.job.is_set() => None,
+            _ => Some(self.select_containers()?),
+        };
+        let indexes = self.options.job.index.clone();
+        if let Some(indexes) = &indexes {
+            if job_spec(job).completion_mode.as_deref() != Some("Indexed") {
+                return reject("is not an Indexed Job: use --all instead of --index".to_owned());
+            } else if indexes.is_empty() {
+                return Err(Failure::usage("--index needs an index"));
+            } else if let Some(index) = indexes.difference(all).iter().next() {
+                return reject(format!("has no index {index}: its indexes are {all}"));
+            }
+        }
+        let only_failed = self.options.job.failed;
+        Ok(AttemptSelection { indexes, containers, only_failed, skips_children: false })
+    }
+
+    fn select_containers(&self) -> Result<Vec<String>, Failure> {
+        select_containers(self.context, self.options, &job_spec(&self.sweep.newest.job).template)
+    }
+
+    fn create_reader(&self, selection: AttemptSelection) -> Result<OutputReader, Failure> {
+        let options = self.options;
+        let since = match &options.since_time {
+            Some(text) => Some(text.parse().map_err(|_| {
+                Failure::Usage(format!(
+                    "invalid --since-time {text:?}: expected a time such as 2030-01-31T12:00:00Z"
+                ))
+            })?),
+            None => options.since.and_then(|age| self.context.clock.now().checked_sub(age).ok()),
+        };
+        let timestamps = options.timestamps;
+        let tail_lines = options.tail.and_then(|tail| tail.try_into().ok());
+        // As in kubectl, these options apply to the merged streams.
+        let is_filtered =
+            since.is_some() || timestamps || tail_lines.or(self.printer.limit_bytes).is_some();
+        let merges_streams =
+            !options.job.is_set() || is_filtered || !self.printer.separates_streams();
+        let read = ReadOptions { since, timestamps, tail_lines, merges_streams, consumes: false };
+        let sink = self.printer.clone();
+        Ok(OutputReader::new(&self.context.client, sink, OutputOrder::Live, selection, read))
+    }
+
+    /// Prints one Pod of a Job that has none left: that of the first item, or of the first failed
+    /// item if the Job has failed.
+    async fn print_example(&self, run: &SweepRun, parts: &[SweepPart]) -> Result<(), Failure> {
+        let name = self.sweep.name();
+        let history = self.sweep.reader.history.as_ref();
+        let client = &self.context.client;
+        let source =
+            JobSource::open(client, history, &run.job, run.is_active(), Patience::Brief).await?;
+        let row = find_example_row(&source, run.outcome == JobOutcome::Failed).await?;
+        let pod = row.iter().flat_map(|row| {
+            let pod_uid = row.find_chosen().map(|entry| &entry.attempt.pod_uid);
+            row.attempts.iter().filter(move |entry| Some(&entry.attempt.pod_uid) == pod_uid)
+        });
+        let pod: Vec<&AttemptEntry> = pod.collect();
+        let select = |container: &String| {
+            let restarts = pod.iter().filter(|entry| entry.attempt.container == *container);
+            restarts.rev().nth(usize::from(self.options.previous)).copied()
+        };
+        let selected = Vec::from_iter(self.select_containers()?.iter().filter_map(select));
+        let mut total = 0;
+        for (history, part) in parts.iter().filter_map(|part| Some((history?, part))) {
+            let record = history.find(&self.sweep.reader.namespace, part.run.uid()).await?;
+            total += record.map_or(0, |record| record.totals.attempts);
+        }
+        let Some(first) = selected.first() else {
+            return Err(Failure::usage(format!(
+                "job/{name} has no Pods and no such attempt in its history ({total} recorded); see \
+                 `piecework history {name}`"
+            )));
+        };
+        if total > selected.len() as u64 {
+            self.context.terminal.write_stderr_line(&format!(
+                "Found {total} attempts in the history, using pod/{}; use --all, --index N or \
+                 --failed for others",
+                first.attempt.pod
+            ));
+        }
+        let mut reader = self.create_reader(AttemptSelection::default())?;
+        for entry in selected {
+            reader.print_attempt(&source, entry).await?;
+        }
+        self.finish(reader.finish())
+    }
+
+    fn finish(&self, missing: MissingOutput) -> Result<(), Failure> {
+        let newest = &self.sweep.newest;
+        let name = self.sweep.name();
+        self.printer.finish()?;
+        missing.ensure_empty(&self.context.client, &newest.job)?;
+        if self.printer.is_empty() {
+            self.context.client.report(&format!("No matching attempts of job/{name}."));
+        }
+        if newest.is_active() && !newest.exists {
+            let problem =
+                format!("job/{name} is still running elsewhere; only finished attempts are shown");
+            if self.options.follow {
+                return Err(Failure::Incomplete(problem));
+            }
+            self.context.client.warn_once(&problem);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first row that has an attempt. If one `has_failed`, that is preferred.
+async fn find_example_row(
+    source: &JobSource,
+    has_failed: bool,
+) -> Result<Option<ItemRow>, Failure> {
+    let failed = if has_failed { source.find_failed_items().await } else { ItemIndexes::default() };
+    let mut fallback = None;
+    for indexes in [&failed, &source.rules.indexes] {
+        let page = Vec::from_iter(indexes.iter().take(ITEM_PAGE_ROWS));
+        let mut rows = if page.is_empty() { Vec::new() } else { source.list_rows(&page).await? };
+        if source.rules.counts_pods {
+            rows = rows
+                .into_iter()
+                .flat_map(|row| source.rules.split_by_pod(row.attempts))
+                .rev()
+                .collect();
+        }
+        for row in rows {
+            match row.find_chosen() {
+                Some(entry) if entry.attempt.failed || !has_failed => return Ok(Some(row)),
+                Some(_) if fallback.is_none() => fallback = Some(row),
+                _ => {}
+            }
         }
     }
-    let Some(Attempt { pod, index, .. }) = latest else { return Ok(Vec::new()) };
-    let filter = AttemptFilter { pod: Some(pod), index, ..Default::default() };
-    history.list_outputs(record, &filter).try_collect().await
+    Ok(fallback)
 }

@@ -1,19 +1,18 @@
 //! Writes the output of attempts: unchanged, with headers, with prefixes or as JSON.
 
-use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use futures::TryStreamExt;
+use async_trait::async_trait;
+use futures::StreamExt;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use piecework_batch_api::{history::Attempt, items::Parameters};
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use piecework_jobs::{
     limits::MAX_LOG_LINE_BYTES,
-    output::{
-        job_reader::AttemptSink,
-        missing::describe_gap,
-        stream::{Chunk, OutputStream},
-    },
+    output::reader::OutputSink,
+    source::{Chunk, Output},
 };
 use piecework_logs::Stream;
 use serde_json::json;
@@ -31,22 +30,27 @@ enum Style {
 }
 
 /// The state that the writers of all attempts share.
-pub struct Printer<'a> {
-    terminal: &'a Terminal,
+pub struct Printer {
+    terminal: Terminal,
     style: Style,
-    parameters: Parameters,
     /// The limit for each attempt.
     pub limit_bytes: Option<usize>,
     /// The number of writers so far.
-    started: Cell<u64>,
-    /// The number of the writer that printed last.
-    last_writer: Cell<Option<u64>>,
-    is_mid_line: Cell<bool>,
+    started: AtomicU64,
+    last_line: Mutex<LastLine>,
 }
 
-impl<'a> Printer<'a> {
+#[derive(Default)]
+struct LastLine {
+    /// The number of the writer that printed it.
+    writer: Option<u64>,
+    /// Whether its newline is still to come.
+    is_open: bool,
+}
+
+impl Printer {
     /// Chooses the style from `options` and the kind of stdout.
-    pub fn new(terminal: &'a Terminal, options: &LogsOptions, parameters: Parameters) -> Self {
+    pub fn new(terminal: &Terminal, options: &LogsOptions) -> Self {
         let style = if options.job.output.is_some() {
             Style::Json
         } else if options.prefix || options.all_pods {
@@ -57,13 +61,11 @@ impl<'a> Printer<'a> {
             Style::Plain
         };
         Printer {
-            terminal,
+            terminal: terminal.clone(),
             style,
-            parameters,
             limit_bytes: options.limit_bytes.and_then(|n| n.try_into().ok()).filter(|n| *n > 0),
-            started: Cell::default(),
-            last_writer: Cell::default(),
-            is_mid_line: Cell::default(),
+            started: AtomicU64::default(),
+            last_line: Mutex::default(),
         }
     }
 
@@ -72,8 +74,12 @@ impl<'a> Printer<'a> {
         self.style == Style::Plain || (self.style == Style::Headers && !self.terminal.interactive)
     }
 
-    fn start<'w>(&'w self, attempt: &'w Attempt) -> Result<AttemptWriter<'w>, Failure> {
-        let number = self.started.replace(self.started.get() + 1);
+    fn start(
+        &self,
+        attempt: &Attempt,
+        parameters: &Parameters,
+    ) -> Result<AttemptWriter<'_>, Failure> {
+        let number = self.started.fetch_add(1, Relaxed);
         if self.style == Style::Json {
             let mut object = json!(attempt);
             if attempt.finished_at == Timestamp::default() {
@@ -87,46 +93,24 @@ impl<'a> Printer<'a> {
         }
         Ok(AttemptWriter {
             printer: self,
-            attempt,
+            label: format_label(self.style, attempt, parameters),
             number,
             pending: Vec::new(),
             remaining_bytes: self.limit_bytes.unwrap_or(usize::MAX),
         })
     }
 
-    /// Reports a problem with an attempt's output on stderr.
-    fn warn(&self, attempt: &Attempt, problem: &str) {
-        let attempt = describe(attempt, &self.parameters);
-        self.terminal.write_stderr_line(&format!("Warning: the output of {attempt} {problem}"));
-    }
-}
-
-impl AttemptSink for Printer<'_> {
-    async fn write(
-        &self,
-        attempt: &Attempt,
-        mut output: OutputStream,
-    ) -> Result<Option<Failure>, Failure> {
-        let mut writer = self.start(attempt)?;
-        loop {
-            match output.try_next().await {
-                Ok(Some(Chunk::Data(Stream::Stderr, text))) => self.terminal.write_stderr(&text),
-                Ok(Some(Chunk::Data(Stream::Stdout, text))) => writer.write(&text)?,
-                Ok(Some(Chunk::Gap(gap))) => self.warn(attempt, describe_gap(gap)),
-                end => return writer.finish().map(|()| end.err()),
-            }
-        }
+    /// Returns `true` if no attempt has been printed.
+    pub fn is_empty(&self) -> bool {
+        self.started.load(Relaxed) == 0
     }
 
-    fn report_unreadable(&self, attempt: &Attempt, failure: &Failure) {
-        self.warn(attempt, &format!("could not be read: {failure}"));
-    }
-
-    fn finish(&self) -> Result<(), Failure> {
+    /// Ends the output.
+    pub fn finish(&self) -> Result<(), Failure> {
         match self.style {
-            Style::Json if self.started.get() == 0 => self.terminal.write_line("{\"items\":[]}"),
+            Style::Json if self.is_empty() => self.terminal.write_line("{\"items\":[]}"),
             Style::Json => self.terminal.write_line("\n]}"),
-            Style::Headers | Style::Prefixes if self.is_mid_line.get() => {
+            Style::Headers | Style::Prefixes if self.last_line.lock().is_open => {
                 self.terminal.write(b"\n")
             }
             _ => Ok(()),
@@ -134,10 +118,35 @@ impl AttemptSink for Printer<'_> {
     }
 }
 
+#[async_trait]
+impl OutputSink for Printer {
+    async fn write(
+        &self,
+        attempt: &Attempt,
+        parameters: &Parameters,
+        mut output: Output,
+    ) -> Result<(), Failure> {
+        let mut writer = self.start(attempt, parameters)?;
+        while let Some(chunk) = output.next().await {
+            match chunk {
+                Chunk::Data(Stream::Stderr, text) => self.terminal.write_stderr(&text),
+                Chunk::Data(Stream::Stdout, text) => writer.write(&text)?,
+                Chunk::Gap(gap) => self.terminal.write_stderr_line(&format!(
+                    "Warning: the output of {} {}",
+                    describe(attempt, parameters),
+                    gap.describe()
+                )),
+                Chunk::Pause => {}
+            }
+        }
+        writer.finish()
+    }
+}
+
 /// Writes one attempt's output in whole lines, so that concurrent attempts do not mix.
 struct AttemptWriter<'a> {
-    printer: &'a Printer<'a>,
-    attempt: &'a Attempt,
+    printer: &'a Printer,
+    label: Option<String>,
     number: u64,
     /// The start of an unfinished line.
     pending: Vec<u8>,
@@ -170,13 +179,14 @@ impl AttemptWriter<'_> {
     }
 
     fn print_pending(&mut self, length: usize) -> Result<(), Failure> {
+        // The lock keeps another attempt from writing between a label and its line.
+        let mut last_line = self.printer.last_line.lock();
         let mut text = Vec::with_capacity(length);
-        let label = self.format_label();
         for line in self.pending[..length].split_inclusive(|byte| *byte == b'\n') {
             if self.remaining_bytes > 0 {
                 let line = &line[..line.len().min(self.remaining_bytes)];
                 self.remaining_bytes -= line.len();
-                self.append_line(&mut text, label.as_deref(), line);
+                self.append_line(&mut text, line, &mut last_line);
             }
         }
         self.pending.drain(..length);
@@ -187,31 +197,28 @@ impl AttemptWriter<'_> {
         self.printer.terminal.write(&text)
     }
 
-    fn append_line(&self, text: &mut Vec<u8>, label: Option<&str>, line: &[u8]) {
-        if let Some(label) = label {
-            let has_switched =
-                self.printer.last_writer.replace(Some(self.number)) != Some(self.number);
-            let was_mid_line = self.printer.is_mid_line.replace(!line.ends_with(b"\n"));
-            if has_switched && was_mid_line {
+    fn append_line(&self, text: &mut Vec<u8>, line: &[u8], last: &mut LastLine) {
+        if let Some(label) = &self.label {
+            let has_switched = last.writer != Some(self.number);
+            if has_switched && last.is_open {
                 text.push(b'\n');
             }
-            if has_switched || (self.printer.style == Style::Prefixes && !was_mid_line) {
+            if has_switched || (self.printer.style == Style::Prefixes && !last.is_open) {
                 text.extend_from_slice(label.as_bytes());
             }
+            *last = LastLine { writer: Some(self.number), is_open: !line.ends_with(b"\n") };
         }
         text.extend_from_slice(line);
     }
+}
 
-    fn format_label(&self) -> Option<String> {
-        let Attempt { index, pod, container, .. } = self.attempt;
-        match (self.printer.style, index) {
-            (Style::Plain | Style::Json, _) => None,
-            (Style::Headers, _) => {
-                Some(format!("==> {} <==\n", describe(self.attempt, &self.printer.parameters)))
-            }
-            (Style::Prefixes, Some(index)) => Some(format!("[{index} pod/{pod}/{container}] ")),
-            (Style::Prefixes, None) => Some(format!("[pod/{pod}/{container}] ")),
-        }
+fn format_label(style: Style, attempt: &Attempt, parameters: &Parameters) -> Option<String> {
+    let Attempt { index, pod, container, .. } = attempt;
+    match (style, index) {
+        (Style::Plain | Style::Json, _) => None,
+        (Style::Headers, _) => Some(format!("==> {} <==\n", describe(attempt, parameters))),
+        (Style::Prefixes, Some(index)) => Some(format!("[{index} pod/{pod}/{container}] ")),
+        (Style::Prefixes, None) => Some(format!("[pod/{pod}/{container}] ")),
     }
 }
 

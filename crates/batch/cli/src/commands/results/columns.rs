@@ -35,12 +35,12 @@ const MAX_CELL_BYTES: usize = 40;
 const GAP: usize = 2;
 
 /// Returns an item's cells before `outputEncoding`.
-pub(super) async fn describe_item(reader: &mut ResultReader<'_>, item: &ItemResult) -> Vec<Value> {
+pub(super) async fn describe_item(reader: &mut ResultReader, item: &ItemResult) -> Vec<Value> {
     let parameters = Parameters::from_job(&reader.job);
     let input = reader.read_input(item).await;
     let values = input.map(|input| parameters.decode(&input)).unwrap_or_default();
     let values = Vec::from_iter(values.iter().map(|value| raw_bytes::escape(value)));
-    let run = reader.find_execution(item);
+    let run = item.find_run();
     let is_running = reader.is_running(item);
     let mut attempt = item.attempt().cloned().unwrap_or_default();
     if item.outcome == ItemOutcome::Cancelled {

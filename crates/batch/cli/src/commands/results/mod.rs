@@ -14,6 +14,7 @@ use piecework_jobs::{
     collect::{Downloader, collects_files},
     results::ResultReader,
     scheduled_runs::{check_argument, resolve_to_job},
+    source::Patience,
 };
 use piecework_logs::Stream;
 
@@ -67,7 +68,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     let job =
         resolve_to_job(&context.client, namespace, options.job.as_deref().unwrap_or_default())
             .await?;
-    let mut reader = ResultReader::open(&context.client, namespace, &job).await?;
+    let mut reader = ResultReader::open(&context.client, namespace, &job, Patience::Brief).await?;
     let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
     let partial = partial.transpose()?;
     let has_files = collects_files(&reader.job);

@@ -6,21 +6,18 @@ mod watch;
 
 use std::{sync::Arc, time::Duration};
 
-use http::StatusCode;
+use http::{Extensions, StatusCode};
 use k8s_openapi::api::{batch::v1::CronJob, core::v1::Node};
+use parking_lot::Mutex;
 use piecework_client::{informer::decoding::decode_full, path::cluster_path, untyped::ApiClient};
-use piecework_explain::queue::{QueueView, UNFINISHED_PODS};
+use piecework_explain::queue::UNFINISHED_PODS;
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
 use super::{
-    items::ItemTable,
-    job::Diagnosis,
     job_row::JobEntry,
     namespaces::build_path,
     nodes::{NodeRow, PodDemand},
     rates::RateTracker,
-    result_fields::FieldTable,
-    runs::EarlierItems,
 };
 use crate::ApiError;
 
@@ -35,15 +32,17 @@ pub struct Caches {
     nodes: WatchCache<NodeRow>,
     pods: WatchCache<PodDemand>,
     pub(super) records: RecordCache,
-    pub(super) diagnoses: Throttle<Diagnosis>,
-    pub(super) earlier_items: Throttle<EarlierItems>,
-    pub(super) fields: Throttle<FieldTable>,
-    pub(super) items: Throttle<ItemTable>,
-    pub(super) queues: Throttle<QueueView>,
+    /// One [`Throttle`] for each type of result, which the views define.
+    throttles: Mutex<Extensions>,
     pub(super) rates: RateTracker,
 }
 
 impl Caches {
+    /// Returns the throttle of the reads that produce a `T`.
+    pub(super) fn throttle<T: Send + Sync + 'static>(&self) -> Arc<Throttle<T>> {
+        self.throttles.lock().get_or_insert_default::<Arc<Throttle<T>>>().clone()
+    }
+
     pub(super) async fn list_jobs(
         &self,
         client: &ApiClient,

@@ -11,7 +11,9 @@ use piecework_batch_api::history::{JobOutcome, JobRecord, JobTotals};
 use piecework_history::{Archive, Error, Scope};
 use piecework_store::{Change, Entry, Revision, Watch};
 
-use super::{History, executor::Pool, find_kind, jobs::build_summary};
+use piecework_batch_api::job_record::build_summary;
+
+use super::{History, executor::Pool, find_kind};
 use crate::{error::ApiResult, storage::changes};
 
 #[derive(Default)]

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use piecework_api::{kinds::Kind, meta};
+use piecework_batch_api::job_record::find_outcome;
 use piecework_json::Value;
 use piecework_store::{Entry, Revision};
 
 use super::{
-    History, HistoryMode, backlog::Recording, executor::Pool, inputs, jobs, pods,
-    unreported::PodEvent,
+    History, HistoryMode, backlog::Recording, executor::Pool, inputs, pods, unreported::PodEvent,
 };
 use crate::{
     storage::keys,
@@ -34,7 +34,7 @@ impl History {
                 old.is_none_or(|old| {
                     let has_changed = |field: &str| old["status"][field] != new["status"][field];
                     // Other processes see the progress of a temporary server only in the archive.
-                    jobs::find_outcome(old) != jobs::find_outcome(new)
+                    find_outcome(old) != find_outcome(new)
                         || (self.mode == HistoryMode::Temporary
                             && (has_changed("succeeded") || has_changed("failed")))
                 })
@@ -50,7 +50,7 @@ impl History {
         if role == HistoryRole::Job
             && old.is_some_and(|old| {
                 old["status"]["failedIndexes"] != new["status"]["failedIndexes"]
-                    || jobs::find_outcome(old) != jobs::find_outcome(new)
+                    || find_outcome(old) != find_outcome(new)
             })
         {
             self.announce_change(meta::uid(new));
@@ -114,7 +114,7 @@ impl History {
                 }
                 // Retry with this version of the Job. In a later one, it may be impossible to tell
                 // that the Job finished before its deletion began.
-                HistoryRole::Job if jobs::find_outcome(&object).1.is_some() => {
+                HistoryRole::Job if find_outcome(&object).1.is_some() => {
                     history.record_or_defer(Recording::Job(object)).await
                 }
                 HistoryRole::Job => history.record_job(&object).await,

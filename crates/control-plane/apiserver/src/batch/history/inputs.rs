@@ -4,12 +4,11 @@
 
 use piecework_api::meta;
 use piecework_batch_api::items::{INPUTS_ANNOTATION, INPUTS_LABEL, Inputs};
+use piecework_batch_api::job_record::strip_managed_fields;
 use piecework_history::{Archive, Error, Scope};
 use piecework_json::Value;
 
-use super::{
-    History, executor::Pool, find_kind, is_transient, iter_array, jobs::strip_managed_fields,
-};
+use super::{History, executor::Pool, find_kind, is_transient, iter_array};
 use crate::{error::ApiResult, storage::lookup};
 
 pub(super) fn is_input(config_map: &Value) -> bool {

@@ -3,21 +3,18 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use piecework_api::{custom_owner::CustomOwner, meta, owner::GroupKind};
+use piecework_api::meta;
 use piecework_batch_api::{
-    extensions::{COMMAND_ANNOTATION, restore_original_ttls},
-    history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
-    items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
-    sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
-    usage::find_submitter,
+    history::{JobOutcome, JobRecord, RecordMetadata},
+    job_record::{build_record, find_outcome},
 };
 use piecework_history::{Archive, JobSnapshot, RecordQuery, Scope};
 use piecework_json::Value;
 use piecework_store::Revision;
 
 use super::{
-    CatchUpState, History, HistoryMode, changed_jobs::ChangedJobs, executor::Pool, find_condition,
-    find_kind, has_code, parse_time,
+    CatchUpState, History, HistoryMode, changed_jobs::ChangedJobs, executor::Pool, find_kind,
+    has_code, parse_time,
 };
 use crate::{error::ApiResult, storage::keys};
 
@@ -266,77 +263,8 @@ impl History {
     }
 }
 
-/// Returns how and when a Job finished.
-pub(super) fn find_outcome(job: &Value) -> (JobOutcome, Option<Timestamp>) {
-    for (type_, outcome) in [("Complete", JobOutcome::Complete), ("Failed", JobOutcome::Failed)] {
-        if let Some(condition) = find_condition(job, type_, "True") {
-            return (outcome, parse_time(&condition["lastTransitionTime"]));
-        }
-    }
-    (JobOutcome::Active, None)
-}
-
 fn parse_revision(job: &Value) -> Revision {
     meta::resource_version(job).parse().unwrap_or_default()
-}
-
-pub(super) fn strip_managed_fields(object: &Value) -> Value {
-    let mut object = object.clone();
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("managedFields");
-    }
-    object
-}
-
-/// Builds the record of a Job that exists, with its manifest.
-pub fn build_record(job: &Value) -> JobRecord {
-    let mut manifest = (&strip_managed_fields(job)).into();
-    restore_original_ttls(&mut manifest);
-    JobRecord { job: Some(manifest), ..build_summary(job) }
-}
-
-/// Builds a record without its manifest.
-pub(super) fn build_summary(job: &Value) -> JobRecord {
-    let (metadata, (outcome, finished_at)) = (&job["metadata"], find_outcome(job));
-    let find_annotation = |key: &str| metadata["annotations"][key].as_str();
-    let sweep = find_annotation(SWEEP_ANNOTATION).and_then(|text| Continuation::parse(text).ok());
-    let is_active = outcome == JobOutcome::Active;
-    JobRecord {
-        metadata: RecordMetadata {
-            name: meta::name(job).to_owned(),
-            namespace: meta::namespace(job).to_owned(),
-            uid: meta::uid(job).to_owned(),
-            creation_timestamp: parse_time(&metadata["creationTimestamp"]).unwrap_or_default(),
-            labels: piecework_json::from_value(&metadata["labels"]).unwrap_or_default(),
-        },
-        outcome,
-        is_suspended: is_active && job["spec"]["suspend"] == true,
-        is_waiting: is_active && job["status"]["ready"].as_u64().unwrap_or(0) == 0,
-        finished_at,
-        rerun_of: find_annotation(RERUN_OF_ANNOTATION).map(str::to_owned),
-        sweep: sweep.map(|place| Continuation { indexes: None, ..place }),
-        command: find_annotation(COMMAND_LINE_ANNOTATION).map(str::to_owned),
-        directory: find_annotation(DIRECTORY_ANNOTATION).map(str::to_owned),
-        cron_job: meta::controller(job)
-            .filter(|owner| GroupKind::CRON_JOB.matches_json(owner))
-            .and_then(|owner| owner["name"].as_str().map(str::to_owned)),
-        submitter: find_submitter(job).map(str::to_owned),
-        controller: CustomOwner::from_object(job),
-        failure_reason: find_condition(job, "Failed", "True")
-            .and_then(|condition| condition["reason"].as_str().map(str::to_owned)),
-        failed_items: job["spec"]["backoffLimitPerIndex"].as_u64().map(|_| {
-            let failed = job["status"]["failedIndexes"].as_str().unwrap_or_default();
-            ItemIndexes::parse(failed).unwrap_or_default().len()
-        }),
-        succeeds_once: metadata["annotations"][COMMAND_ANNOTATION] == "true"
-            && piecework_codec::from_value(job).is_ok_and(|job| ItemRules::succeeds_once(&job)),
-        totals: JobTotals {
-            items: job["spec"]["completions"].as_u64(),
-            succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),
-            ..JobTotals::default()
-        },
-        ..JobRecord::default()
-    }
 }
 
 fn mark_deleted(mut record: JobRecord, now: Timestamp) -> JobRecord {

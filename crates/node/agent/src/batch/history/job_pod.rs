@@ -139,10 +139,9 @@ impl JobPod {
 
     /// Creates a tracker of the journal.
     pub fn track(&self, paths: &Paths) -> BatchTracker {
-        let kind = match (&self.batch_container, &self.command_container) {
-            (None, _) => JournalKind::SingleCommand,
-            (Some(_), Some(_)) => JournalKind::CommandBatch,
-            (Some(_), None) => JournalKind::ManifestBatch,
+        let kind = match self.batch_container {
+            Some(_) => JournalKind::Batch,
+            None => JournalKind::SingleCommand,
         };
         BatchTracker::new(paths.batch(&self.uid), kind)
     }

@@ -96,28 +96,6 @@ impl Reporter {
         self.deliver_or_spool(Box::pin(delivery), Box::new(push)).await;
     }
 
-    /// Delivers attempts of the same Job as `job` in one request, or spools them. Each comes with
-    /// its inline output.
-    pub async fn report_many(&self, job: &Report, attempts: Vec<(Attempt, Vec<u8>)>) {
-        if attempts.is_empty() {
-            return;
-        }
-        let attempts = Arc::new(attempts);
-        let spooled_job = job.clone();
-        let spooled = Arc::clone(&attempts);
-        let delivery = async {
-            let result =
-                api::deliver_inline(&self.client, job, &attempts, HISTORY_REQUEST_TIMEOUT).await;
-            self.keep_retryable(result, job).await
-        };
-        let push = move |spool: &Spool, cause| {
-            for (attempt, output) in spooled.iter().cloned() {
-                spool.push(spooled_job.with_attempt(attempt), Output::Inline(output), cause);
-            }
-        };
-        self.deliver_or_spool(Box::pin(delivery), Box::new(push)).await;
-    }
-
     /// Delivers a command's attempt with the `bytes` of output that the blocking `open` returns.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use piecework_batch_api::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
+use piecework_batch_api::history::MAX_INLINE_OUTPUT_BYTES;
 use piecework_logs::RecordEncoder;
 use piecework_runner::journal::{Frame, Journal};
 use piecework_runtime::log_rotation::COMPRESSION_LEVEL;
@@ -69,15 +69,6 @@ impl ItemOutput {
         let mut encoder = Encoder::new(self.into_records(), level)?;
         encoder.include_checksum(true)?;
         Output::from_reader(encoder)
-    }
-
-    /// Like [`Self::open`], but marks the output of `attempt` as `Lost` on errors.
-    pub fn open_or_mark_lost(self, attempt: &mut Attempt) -> Output {
-        self.open().unwrap_or_else(|error| {
-            tracing::warn!(pod = attempt.pod, %error, "failed to archive an item's output");
-            attempt.output = OutputState::Lost;
-            Output::EMPTY
-        })
     }
 
     fn into_records(self) -> RecordReader {

@@ -21,7 +21,7 @@ use super::{
     live::LiveItem,
     tracker::{
         BatchTracker,
-        JournalKind::{self, *},
+        JournalKind::{self, SingleCommand},
     },
 };
 use crate::{
@@ -43,7 +43,7 @@ struct Batch {
 impl Batch {
     /// Prepares `count` items, starting at index 10.
     fn new(count: u32) -> Self {
-        Self::with_kind(count, CommandBatch)
+        Self::with_kind(count, JournalKind::Batch)
     }
 
     fn with_kind(count: u32, kind: JournalKind) -> Self {
@@ -149,7 +149,7 @@ async fn released_items_stay_released_and_get_no_result() {
     batch.run_item("b", None);
     batch.writer.append(&Frame::Release).unwrap();
     assert_eq!(batch.poll().await, "succeeded=10 released=12-14 running=11");
-    batch.tracker = BatchTracker::new(batch.directory.clone(), CommandBatch);
+    batch.tracker = BatchTracker::new(batch.directory.clone(), JournalKind::Batch);
     batch.writer.record_exit(&ItemExit::default()).unwrap();
     batch.run_item("forged", Some(1));
     assert_eq!(batch.finish(Some(false)).await, "succeeded=10,11 released=12-14");
@@ -170,19 +170,16 @@ async fn only_the_running_item_gets_the_container_exit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restarted_agent_resumes_and_spools_a_manifest() {
-    let mut batch = Batch::with_kind(3, ManifestBatch);
+async fn a_restarted_agent_continues_after_the_last_report() {
+    let mut batch = Batch::new(3);
     batch.run_item("a", Some(0));
     for expected in [&["10 0 a"][..], &[]] {
         assert_eq!(batch.poll().await, "succeeded=10");
         assert_eq!(batch.take_attempts(), expected);
     }
     batch.run_item("b", Some(1));
-    batch.tracker = BatchTracker::new(batch.directory.clone(), ManifestBatch);
-    batch.server.respond_with(503, 200);
+    batch.tracker = BatchTracker::new(batch.directory.clone(), JournalKind::Batch);
     assert_eq!(batch.poll().await, "succeeded=10 failed=11");
-    batch.server.respond_with(200, 200);
-    batch.reporter.flush().await;
     assert_eq!(batch.take_attempts(), ["11 1 b"]);
 }
 
@@ -209,7 +206,7 @@ async fn a_command_keeps_its_output_and_makes_no_progress_until_it_is_recorded()
 
 #[tokio::test(start_paused = true)]
 async fn a_cut_journal_never_gives_a_success_without_its_output() {
-    for (count, kind) in [(0, SingleCommand), (1, CommandBatch)] {
+    for (count, kind) in [(0, SingleCommand), (1, JournalKind::Batch)] {
         for lost_bytes in (0..300).step_by(7) {
             let mut batch = Batch::with_kind(count, kind);
             batch.run_item("result", Some(0));

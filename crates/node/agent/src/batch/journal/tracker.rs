@@ -32,8 +32,7 @@ const ATTEMPT_BYTES: usize = 1536;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JournalKind {
     SingleCommand,
-    CommandBatch,
-    ManifestBatch,
+    Batch,
 }
 
 /// Follows the journal of one Pod. After an error, a method can be called again.
@@ -77,15 +76,15 @@ impl BatchTracker {
     ///
     /// # Errors
     ///
-    /// Fails if the history does not acknowledge a command's items.
+    /// Fails if the history does not acknowledge the items.
     pub async fn poll(
         &mut self,
         reporter: &Reporter,
         identity: &Report,
     ) -> Result<bool, RequestError> {
         let deadline = Instant::now() + BATCH_POLL_PERIOD;
-        // A consumer can free the output of a single item while that runs.
-        while self.kind != JournalKind::SingleCommand
+        // A single item is reported only at its end, because its reader can free output until then.
+        while self.kind == JournalKind::Batch
             && self.report_page(reporter, identity).await?
             && Instant::now() < deadline
         {}
@@ -93,7 +92,7 @@ impl BatchTracker {
     }
 
     /// Reports all remaining items of a container that has ended. If none has started, reports the
-    /// container itself with its `log`. Returns `false` if a command's journal lacks its end, as it
+    /// container itself with its `log`. Returns `false` if the journal lacks its end, as it
     /// can after a power failure.
     ///
     /// `has_succeeded` is the result of an item that ended with the container. With `None`, the
@@ -101,7 +100,7 @@ impl BatchTracker {
     ///
     /// # Errors
     ///
-    /// Fails if the history does not acknowledge a command's items.
+    /// Fails if the history does not acknowledge the items.
     pub async fn finish(
         &mut self,
         reporter: &Reporter,
@@ -110,17 +109,17 @@ impl BatchTracker {
         log: &Path,
     ) -> Result<bool, RequestError> {
         while self.report_page(reporter, container).await? {}
-        if self.kind != JournalKind::ManifestBatch && self.lacks_end(&container.attempt) {
+        if self.lacks_end(&container.attempt) {
             return Ok(false);
         }
         let exit = container.attempt.clone();
         match self.with_reader(move |reader| Ok(reader.read_last(&exit))).await.flatten() {
-            Some((attempt, output)) if self.is_owed(&attempt, &output) => {
+            Some((attempt, output)) if self.awaits_reader(&attempt, &output) => {
                 return Err(RequestError::Transient(
                     "its reader has not received all of it".into(),
                 ));
             }
-            Some(item) => report_alone(self.kind, reporter, container, item).await?,
+            Some(item) => report_alone(reporter, container, item).await?,
             None if self.progress.count_finished() == 0 => {
                 reporter.report(container.clone(), log.to_owned()).await;
             }
@@ -133,8 +132,9 @@ impl BatchTracker {
         Ok(true)
     }
 
-    /// Returns whether the rest of a result that no record will have must stay for its consumer.
-    fn is_owed(&mut self, attempt: &Attempt, output: &ItemOutput) -> bool {
+    /// Returns whether the journal must stay for a `run` that is still reading it. If output was
+    /// freed for lack of room, no record will have it, so the journal has the only copy of the rest.
+    fn awaits_reader(&mut self, attempt: &Attempt, output: &ItemOutput) -> bool {
         attempt.output == OutputState::Dropped
             && attempt.has_succeeded()
             && output.journal.get(Slot::Delivered) == 0
@@ -169,7 +169,7 @@ impl BatchTracker {
     /// Reports the end of the container as that of the current item, whose output is lost.
     pub async fn report_without_output(&self, reporter: &Reporter, mut container: Report) {
         let attempt = &mut container.attempt;
-        if self.kind != JournalKind::SingleCommand {
+        if self.kind == JournalKind::Batch {
             let Some(index) = self.progress.running else { return };
             attempt.index = Some(index);
             attempt.input = None;
@@ -185,7 +185,7 @@ impl BatchTracker {
 
     /// Summarizes the acknowledged items, unless the Pod's status has no progress.
     pub fn to_progress(&self) -> Option<Progress> {
-        (self.kind != JournalKind::SingleCommand).then(|| self.progress.clone())
+        (self.kind == JournalKind::Batch).then(|| self.progress.clone())
     }
 
     /// Returns whether the journal may have further results.
@@ -202,14 +202,12 @@ impl BatchTracker {
         }
         let Some(page) = &mut self.page else { return Ok(false) };
         let has_items = is_repeated || !page.inline.is_empty() || page.large.is_some();
-        if self.kind == JournalKind::ManifestBatch {
-            reporter.report_many(identity, std::mem::take(&mut page.inline)).await;
-        } else if !page.inline.is_empty() {
+        if !page.inline.is_empty() {
             reporter.store_many(identity, &page.inline).await?;
             page.inline.clear();
         }
         if let Some(item) = page.large.clone() {
-            report_alone(self.kind, reporter, identity, item).await?;
+            report_alone(reporter, identity, item).await?;
         }
         let has_more = page.has_more || is_repeated;
         self.page = None;
@@ -233,7 +231,7 @@ impl BatchTracker {
     ) -> Option<T> {
         let reader = self.reader.take();
         let directory = self.directory.clone();
-        let is_batch = self.kind != JournalKind::SingleCommand;
+        let is_batch = self.kind == JournalKind::Batch;
         let work = move || -> io::Result<_> {
             let mut reader =
                 reader.map_or_else(|| JournalReader::open(&directory, is_batch), Ok)?;
@@ -255,16 +253,11 @@ impl BatchTracker {
 }
 
 async fn report_alone(
-    kind: JournalKind,
     reporter: &Reporter,
     job: &Report,
     (mut attempt, output): (Attempt, ItemOutput),
 ) -> Result<(), RequestError> {
     let report = job.with_attempt(attempt.clone());
-    if kind == JournalKind::ManifestBatch {
-        reporter.report_with(report, move |attempt| output.open_or_mark_lost(attempt)).await;
-        return Ok(());
-    }
     let journal = output.journal.clone();
     let bytes = output.frames.end - output.frames.start;
     match reporter.store(&report, bytes, move || output.open()).await {

@@ -28,7 +28,7 @@ pub(super) async fn list(
         Some("newest") => true,
         Some(_) => return Err(Status::bad_request("order must be index or newest").into()),
     };
-    if request.exchange.request.query.is_enabled("settled") {
+    if request.exchange.request.query.is_enabled("synced") {
         // Later reports see that their Pod has failed, and add no success.
         drop(request.history.reports.write().await);
         if request.history.executor.archive.is_shared() {
@@ -43,8 +43,6 @@ pub(super) async fn list(
     }
     let query = AttemptQuery {
         index: request.parse_number("index")?,
-        min_index: request.parse_number("minIndex")?,
-        max_index: request.parse_number("maxIndex")?,
         pod: request.get_parameter("pod"),
         container: request.get_parameter("container"),
         failed_only: request.exchange.request.query.is_enabled("failed"),

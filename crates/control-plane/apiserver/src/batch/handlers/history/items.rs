@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use http::{Response, StatusCode};
+use jiff::Timestamp;
 use piecework_api::status::Status;
 use piecework_batch_api::{
     history::{JobOutcome, Page, PageMetadata},
@@ -54,7 +55,13 @@ async fn list(
     let (uid, rules) = read_rules(request, reference).await?;
     let list = move |archive: &Archive| archive.list_items(&uid, &rules, &indexes);
     let items = request.history.executor.run(Pool::Download, list).await?;
-    Ok(response::build_json(StatusCode::OK, &Page { metadata: PageMetadata::default(), items }))
+    // A write that failed matters to this reader only if a result is missing.
+    let is_missing = items.iter().any(|row| row.unrecorded > 0);
+    let cause = request.history.executor.describe_failure(Timestamp::MIN).filter(|_| is_missing);
+    let page = Page { metadata: PageMetadata::default(), items };
+    let mut response = response::build_json(StatusCode::OK, &page);
+    response::add_warnings(response.headers_mut(), cause.as_slice());
+    Ok(response)
 }
 
 async fn summarize(request: &HistoryRequest<'_>, reference: &str) -> ApiResult<Response<Body>> {
@@ -73,11 +80,11 @@ async fn watch(
 ) -> ApiResult<Response<Body>> {
     let _permit = request.exchange.throttle.open_stream()?;
     let mut announcements = request.history.item_changes.subscribe();
-    let (cursor, known_settled) = parse_cursor(after).unwrap_or_default();
+    let (cursor, known_decided) = parse_cursor(after).unwrap_or_default();
     let mut may_wait = request.exchange.request.query.is_enabled("wait");
     loop {
         let (uid, rules) = read_rules(request, reference).await?;
-        let settled = rules.list_settled();
+        let decided = rules.list_decided();
         let has_ended = !rules.is_active;
         let list = {
             let uid = uid.clone();
@@ -85,11 +92,12 @@ async fn watch(
             move |archive: &Archive| archive.list_changed_items(&uid, &rules, &cursor)
         };
         let (items, next, has_more) = request.history.executor.run(Pool::Download, list).await?;
-        let has_news = !items.is_empty() || has_more || has_ended || settled.len() != known_settled;
+        let has_news = !items.is_empty() || has_more || has_ended || decided.len() != known_decided;
         if has_news || !std::mem::take(&mut may_wait) {
-            let cursor = format!("{}.{}.{}", next.archive, next.seq, settled.len());
-            let settled = settled.to_string();
-            let changes = ItemChanges { items, cursor, has_more, settled, has_ended };
+            let cursor = format!("{}.{}.{}", next.archive, next.seq, decided.len());
+            let decided = decided.to_string();
+            let changes =
+                ItemChanges { items, cursor, has_more, decided, has_ended, running: Vec::new() };
             return Ok(response::build_json(StatusCode::OK, &changes));
         }
         let is_shared = request.history.executor.archive.is_shared();
@@ -104,7 +112,7 @@ async fn watch(
     }
 }
 
-/// Returns the position in an archive, and the number of items that were settled then.
+/// Returns the position in an archive, and the number of items that were decided then.
 fn parse_cursor(text: &str) -> Option<(Cursor, u32)> {
     let mut parts = text.split('.');
     let cursor = Cursor { archive: parts.next()?.to_owned(), seq: parts.next()?.parse().ok()? };

@@ -116,15 +116,13 @@ async fn get(
         })
         .await?;
     response::add_warnings(response.headers_mut(), skipped.as_slice());
-    let warning = loss.or_else(|| executor.describe_failure(created));
-    response::add_warnings(response.headers_mut(), warning.as_slice());
-    if subresource.is_none() && record.is_abandoned() {
-        let warning = format!(
-            "the run of job/{} was killed; attempts that were in progress are missing until the \
-             next `piecework run` or `rerun` stops and archives them",
-            record.metadata.name
-        );
-        response::add_warnings(response.headers_mut(), &[warning]);
+    response::add_warnings(response.headers_mut(), loss.as_slice());
+    // The readers of results see for themselves whether one is missing, but nothing shows that a
+    // list of attempts lacks some.
+    let is_list = request.get_parameter("attempt").is_none();
+    if is_list && matches!(subresource, Some("attempts" | "log" | "failures")) {
+        let warning = record.describe_abandonment().or_else(|| executor.describe_failure(created));
+        response::add_warnings(response.headers_mut(), warning.as_slice());
     }
     Ok(response)
 }
@@ -181,7 +179,8 @@ impl HistoryRequest<'_> {
             return Err(Status::unavailable(message).into());
         }
         let mut status = Status::not_found(&JOB_RECORD, reference);
-        for gap in self.describe_gaps(scope, Some(reference)).await? {
+        let failure = self.history.executor.describe_failure(Timestamp::MIN);
+        for gap in self.describe_gaps(scope, Some(reference)).await?.into_iter().chain(failure) {
             status.message = format!("{}; {gap}", status.message);
             status = status.with_cause(Cause::new("HistoryGap", gap));
         }
@@ -213,7 +212,6 @@ impl HistoryRequest<'_> {
                 dropped.names.join(", ")
             )
         });
-        let gaps = [dropped, skipped, damage, loss, executor.describe_failure(Timestamp::MIN)];
-        Ok(gaps.into_iter().flatten().collect())
+        Ok([dropped, skipped, damage, loss].into_iter().flatten().collect())
     }
 }

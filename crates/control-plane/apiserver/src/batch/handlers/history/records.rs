@@ -111,7 +111,12 @@ pub(super) async fn list(request: &HistoryRequest<'_>) -> ApiResult<Response<Bod
     let page = selector.list(request, &scope, request.parse_page()?).await?;
     let reference = selector.find_required("metadata.name").or(selector.find_required("rerunOf"));
     let warnings = if request.get_parameter("continue").is_none() {
-        request.describe_gaps(&scope, reference.as_deref()).await?
+        let mut gaps = request.describe_gaps(&scope, reference.as_deref()).await?;
+        // Every reader looks up the reruns of its Job, which is no reason to warn it.
+        if reference.is_none() {
+            gaps.extend(request.history.executor.describe_failure(jiff::Timestamp::MIN));
+        }
+        gaps
     } else {
         let read = move |archive: &Archive| Ok(archive.skip_notice(&scope, reference.as_deref()));
         Vec::from_iter(request.history.executor.run(Pool::Read, read).await?)
