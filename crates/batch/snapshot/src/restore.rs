@@ -141,7 +141,7 @@ impl Snapshot {
             let path = &entries[index].path;
             let mut local = vec![0; bytes.len()];
             let file = open_beneath(&root, path).ok();
-            if !file.is_some_and(|file| file.read_exact_at(&mut local, offset).is_ok())
+            if file.is_none_or(|file| file.read_exact_at(&mut local, offset).is_err())
                 || local != bytes
             {
                 remaining.lock().remove(path);
