@@ -17,11 +17,13 @@ use std::{io::Write, path::PathBuf, process::ExitCode, sync::OnceLock, time::Dur
 use nix::sys::{
     prctl,
     resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit},
+    signal::Signal::SIGXFSZ,
     stat::{Mode, umask},
 };
 use piecework_manifests::error::{FAILED, INTERRUPTED};
 use piecework_runtime::linux::rootless_session::{self, RootlessSession};
 use piecework_telemetry::{LogQueue, format_error_chain};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{cli::config::LogFormat, data_dir};
 
@@ -156,6 +158,10 @@ impl Process {
     pub fn run(mut self, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
         let code = match executor::build() {
             Ok(runtime) => {
+                // With a handler, a write beyond `ulimit -f` fails instead of killing the process.
+                // Unlike an ignored signal, a handler is not inherited by a user's command.
+                let _handler =
+                    runtime.block_on(async { signal(SignalKind::from_raw(SIGXFSZ as i32)) });
                 let code =
                     runtime.block_on(command).unwrap_or_else(|error| self.report_error(&error));
                 // Work that is still blocked on a disk resumes at the next start.
