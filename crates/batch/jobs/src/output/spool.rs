@@ -52,6 +52,8 @@ impl Spool {
                 Ok(chunk) => saved.push(chunk),
                 Err(error) => {
                     saved.push(SavedChunk::InMemory(self.report(&error), None));
+                    // The caller of a followed attempt relies on this returning only at its end.
+                    while output.next().await.is_some() {}
                     break;
                 }
             }

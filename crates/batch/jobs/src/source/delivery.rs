@@ -83,9 +83,10 @@ pub(super) fn start(
     let row = if let Stage::Followed(row) = stage { Some(row) } else { None };
     let attempt = &entry.attempt;
     let has_started = attempt.started_at.is_some() || attempt.exit_code.is_some();
+    let has_output = has_started || attempt.output_bytes > 0 || attempt.output == OutputState::Lost;
     let phase = match row {
         Some(_) => Phase::Following,
-        None if !has_started && attempt.output_bytes == 0 => Phase::Done,
+        None if !has_output => Phase::Done,
         None => Phase::Completing,
     };
     let follows = row.is_some();
@@ -205,11 +206,18 @@ impl Delivery {
         {
             Ok(Some(chunk)) => {
                 self.response = Some(response);
-                return self.advance(chunk);
+                let chunk = self.advance(chunk)?;
+                self.has_followed_to_end = false;
+                self.reconnect.note_success();
+                return Some(chunk);
             }
             Ok(None) => return self.finish(),
             // The Pod may have been removed since, which says nothing about its log.
-            Err(_) if self.has_followed_to_end && self.compare_with_checksum().is_none() => {
+            Err(failure)
+                if failure.is_not_found()
+                    && self.has_followed_to_end
+                    && self.compare_with_checksum().is_none() =>
+            {
                 return self.finish();
             }
             Err(failure) => failure,
@@ -265,7 +273,6 @@ impl Delivery {
         match &chunk {
             Chunk::Data(_, bytes) if bytes.is_empty() => return None,
             Chunk::Data(stream, bytes) => {
-                self.reconnect.note_success();
                 self.request.offset[*stream as usize] += bytes.len() as u64;
                 self.checksum.update(*stream, bytes);
                 if self.request.entry.attempt.reports_checksum {

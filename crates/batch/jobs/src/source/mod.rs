@@ -141,7 +141,8 @@ impl JobSource {
     }
 
     /// Reads the output of an attempt. Each byte comes once, however often the connection is lost.
-    /// A [`Gap`] marks whatever cannot be delivered, or differs from the attempt's checksum.
+    /// A [`Gap`] marks whatever cannot be delivered, or differs from the attempt's checksum. After
+    /// [`Gap::Rotated`], bytes can repeat, because the log's offsets have changed.
     pub fn read_output(&self, entry: AttemptEntry, stage: Stage, options: ReadOptions) -> Output {
         let read = |entry, stage| {
             delivery::start(self.source.clone(), self.reconnect.clone(), entry, stage, options)

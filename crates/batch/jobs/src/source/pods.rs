@@ -17,7 +17,7 @@ use kube::ResourceExt;
 use parking_lot::Mutex;
 use piecework_batch_api::{
     history::{Attempt, AttemptEntry},
-    items::{ItemChanges, ItemOutcome, ItemRow, ItemRules},
+    items::{ItemChanges, ItemIndexes, ItemOutcome, ItemRow, ItemRules},
 };
 use piecework_client::{
     path::namespace_path,
@@ -186,6 +186,11 @@ impl PodSource {
         attempts.iter().for_each(|attempt| state.add(attempt));
         state.is_loaded = true;
         Ok(attempts)
+    }
+
+    /// Returns the items of which a Pod has a finished attempt.
+    pub async fn list_finished_items(&self) -> Result<ItemIndexes, Failure> {
+        Ok(self.load().await?.iter().map(|attempt| attempt.index.unwrap_or(0)).collect())
     }
 
     /// Reads the Job again, and makes the next use of a row list its Pods again.

@@ -164,8 +164,10 @@ impl Source for RecordSource {
             && attempt.reason != NODE_LOST_REASON
             && (!self.has_every_attempt || request.offset != Offset::default());
         if may_be_on_node {
+            // An offset in a kubelet's log means nothing in the stored output.
+            let can_switch = !self.reads_kubelets() || request.offset == Offset::default();
             match self.open_on_node(request).await {
-                Err(failure) if failure.code() != 0 => {}
+                Err(failure) if failure.code() != 0 && can_switch => {}
                 response => return response,
             }
         }
@@ -226,6 +228,14 @@ impl RowWatch {
             }
             if changes.has_ended && !source.has_every_attempt {
                 source.pods.refresh().await?;
+                // Some users may read only the history.
+                let in_pods = match source.pods.list_finished_items().await {
+                    Err(failure) if failure.code() == 403 => ItemIndexes::default(),
+                    indexes => indexes?,
+                };
+                let decided = ItemIndexes::parse(&changes.decided).unwrap_or_default();
+                changes.decided =
+                    ItemIndexes::from_iter(decided.iter().chain(in_pods.iter())).to_string();
             }
         }
         Ok(Some(changes))

@@ -5,7 +5,7 @@ use std::{future::ready, mem::take};
 use futures::{StreamExt, stream};
 use piecework_logs::Stream;
 
-use super::chunk::{Chunk, Output};
+use super::chunk::{Chunk, Gap, Output};
 use crate::limits::MAX_LOG_LINE_BYTES;
 
 /// Moves stderr to stdout. A line waits for its end, so that the other stream does not split it,
@@ -50,7 +50,11 @@ pub(super) async fn count_lines(mut text: Output) -> usize {
 /// Leaves out the first lines of merged output.
 pub(super) fn skip_lines(text: Output, mut remaining: usize) -> Output {
     let skip = move |mut chunk: Chunk| {
-        let Chunk::Data(_, bytes) = &mut chunk else { return ready(Some(chunk)) };
+        let Chunk::Data(_, bytes) = &mut chunk else {
+            // A log's deleted beginning is not missed if the lines after it are skipped too.
+            let is_older = matches!(chunk, Chunk::Gap(Gap::Rotated | Gap::Truncated));
+            return ready((!is_older || remaining == 0).then_some(chunk));
+        };
         let mut start = 0;
         for line in bytes.split_inclusive(|byte| *byte == b'\n').take(remaining) {
             start += line.len();
@@ -81,6 +85,14 @@ mod tests {
             let chunks = pieces.map(|(stream, text)| Chunk::Data(stream, text.into()));
             let text = merge_streams(stream::iter(chunks).boxed(), is_followed);
             assert_eq!(concatenate(text).await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_rotation_matters_only_if_no_line_is_skipped() {
+        for (skipped, rest) in [(0, "#a\nb\n"), (1, "b\n")] {
+            let chunks = [Chunk::Gap(Gap::Rotated), Chunk::Data(Stream::Stdout, "a\nb\n".into())];
+            assert_eq!(concatenate(skip_lines(stream::iter(chunks).boxed(), skipped)).await, rest);
         }
     }
 

@@ -68,7 +68,7 @@ pub async fn print(context: &Context, options: &mut LogsOptions) -> Result<bool,
     let logs = JobLogs { context, options, sweep, printer };
     let has_reruns = logs.sweep.newest.continuation.previous.is_some();
     // A local run keeps the output of a command only in its history, not in the logs of Pods.
-    let needs_all = (options.follow && latest.is_active())
+    let needs_all = options.follow
         || (options.all_pods && has_reruns)
         || (context.is_run && is_command_job(&latest.job));
     if options.job.is_set() || (needs_all && !options.previous) {
@@ -86,7 +86,7 @@ pub async fn print(context: &Context, options: &mut LogsOptions) -> Result<bool,
         return Err(Failure::Usage(format!(
             "job/{name} has no Pods left: use --all instead of --all-pods --previous"
         )));
-    } else if options.all_pods || options.follow {
+    } else if options.all_pods {
         logs.print_all(indexes, parts).await?;
     } else {
         logs.print_example(&latest, &parts).await?;
@@ -136,12 +136,25 @@ impl JobLogs<'_> {
         let result = printing.await;
         rows.release().await;
         result?;
+        if follows {
+            self.report_deletion().await;
+        }
         let mut missing = reader.finish();
         unrecorded.iter().for_each(|index| missing.add_unrecorded(Some(index)));
         if self.options.job.index.is_none() || self.printer.is_empty() {
             missing.notes.extend(newest.abandonment.clone());
         }
         self.finish(missing)
+    }
+
+    /// Says so if the output has ended because the followed Job was deleted.
+    async fn report_deletion(&self) {
+        let client = &self.context.client;
+        let namespace = &self.sweep.reader.namespace;
+        let now = Sweep::find(&client.silence(), namespace, self.sweep.newest.uid()).await;
+        if now.is_ok_and(|now| now.newest.outcome == JobOutcome::Interrupted) {
+            client.report(&format!("job/{} was deleted before it finished", self.sweep.name()));
+        }
     }
 
     /// Returns [`Failure::Usage`] if the Job lacks the selected items or container.

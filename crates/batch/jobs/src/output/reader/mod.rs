@@ -25,6 +25,7 @@ use tokio::{sync::oneshot, task::JoinSet};
 
 use super::{missing::MissingOutput, spool::Spool};
 use crate::{
+    access::job_status,
     history::ReaderLease,
     limits::{ITEM_PAGE_ROWS, MAX_LOG_STREAMS, SPOOL_MEMORY_BYTES},
     source::{Chunk, Gap, JobSource, Output, ReadOptions, Stage},
@@ -455,7 +456,9 @@ impl OutputReader {
 
     async fn finish_item(&mut self, source: &JobSource, row: &ItemRow) {
         let index = (!source.rules.counts_pods).then_some(row.index);
-        let has_lost_failure = row.outcome == ItemOutcome::Failed && row.attempts.is_empty();
+        let has_failed_pod = source.rules.counts_pods && job_status(&source.job).failed > Some(0);
+        let has_lost_failure =
+            (row.outcome == ItemOutcome::Failed || has_failed_pod) && row.attempts.is_empty();
         let lost_successes = if self.selection.only_failed { 0 } else { row.unrecorded };
         (0..lost_successes).for_each(|_| self.missing.add_unrecorded(index));
         if has_lost_failure && self.selection.containers.is_none() {

@@ -189,7 +189,8 @@ async fn the_pods_of_a_manifest_supply_what_its_history_lacks() {
         cluster.world.lock().has_failing_history = has_failed;
         let source = cluster.open(Patience::Endless).await;
         let changes: Vec<_> = source.watch_rows(false).try_collect().await.unwrap();
-        assert!(changes.last().unwrap().has_ended);
+        let last = changes.last().unwrap();
+        assert!(last.has_ended && last.decided.starts_with('0'), "{has_failed}");
         let found = read_finished(&source, find_chosen(&source, 0).await).await;
         assert_eq!(found, ("aB".into(), vec![]), "{has_failed}");
     }
