@@ -99,7 +99,8 @@ test("reruns only the failed items @smoke", async ({ page, open, server, namespa
   await expect(region(page, "Runs").getByRole("link")).toHaveText(["some-rerun-1", "some"]);
   await link(page, "Logs").click();
   await expect(page.getByRole("log")).toHaveText("item 1");
-  await expect(page.getByRole("radio")).toHaveCount(1);
+  // The page lists the whole sweep, not only its rerun.
+  await expect(page.getByRole("radio")).toHaveCount(3);
 });
 
 test("triggers, resumes and suspends a CronJob", async ({ page, open, server, namespace }) => {

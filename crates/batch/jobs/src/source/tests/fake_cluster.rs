@@ -32,6 +32,8 @@ use piecework_content::Bucket;
 use piecework_logs::{Checksum, RecordEncoder, Stream};
 use serde_json::{Value, json};
 
+use tokio::time::sleep;
+
 use crate::{
     history::{
         HistoryClient,
@@ -250,7 +252,7 @@ impl FakeCluster {
 
     async fn wait_for_change(&self, version: u64) {
         while self.world.lock().version == version {
-            tokio::time::sleep(TICK).await;
+            sleep(TICK).await;
         }
     }
 
@@ -301,7 +303,7 @@ impl FakeCluster {
                     }
                     Some(byte) => return Some((byte.into(), (cluster, offset + 1))),
                     None if !follows || pod.exit_code.is_some() => return None,
-                    None => tokio::time::sleep(TICK).await,
+                    None => sleep(TICK).await,
                 }
             }
         });
