@@ -1,5 +1,6 @@
 //! After any interruptions, failures, and edits of the list, the script, the inputs and a
-//! dependency, `--resume` gives what one clean run gives. `PROPTEST_CASES` sets the number of sequences.
+//! dependency, `--resume` gives what one clean run gives. `PROPTEST_CASES` sets the number of
+//! sequences.
 
 use std::{collections::BTreeSet, fs};
 
@@ -17,7 +18,8 @@ use super::{Account, Shell};
 
 const VALUES: std::ops::Range<u8> = 0..12;
 const DEFAULT_CASES: u32 = 3;
-/// One of the items sends the signal, so it arrives while others are starting and finishing.
+/// One of the items sends the signal, so it arrives while others are starting and finishing. Items
+/// with the same value share a file, which an interrupted one must not leave half written.
 const ITEM: &str = r#"
     echo "$1" >> ~/ran
     if [ "$(wc -l < ~/ran)" -ge "$SIGNAL_AT" ] && mkdir ~/signalled 2> /dev/null; then
@@ -25,7 +27,7 @@ const ITEM: &str = r#"
     fi
     case " $FAILING " in *" $1 "*) echo "partial $1"; exit 3;; esac
     mkdir -p made
-    echo "file $1 of $script, $2, $(cat "$3" ~/part)" | tee "made/$1"
+    echo "file $1 of $script, $2, $(cat "$3" ~/part)" | tee "new.$$" && mv "new.$$" "made/$1"
     seq "$(($1 * $1 * 200))"
     printf 'end of %s\0' "$1"
 "#;
@@ -72,7 +74,7 @@ type Item = (u8, usize);
 #[derive(Default)]
 struct Results {
     /// The items of the last step, if it may have been killed.
-    killed: Vec<(u8, usize)>,
+    killed: Vec<Item>,
     current: BTreeSet<Item>,
     stale: BTreeSet<Item>,
 }
@@ -93,10 +95,13 @@ fn apply_edit(shell: &Shell, options: &str, edit: Edit, results: &mut Results) {
 
 /// Runs a step, and adds each recorded success to `results`.
 fn run_step(shell: &Shell, options: &str, step: &Step, results: &mut Results) {
-    // The next run records what had finished when a run was killed. An edit makes those results
-    // stale too, so the model has to learn of them first.
+    let items = Vec::from_iter(step.list.iter().enumerate().map(|(index, &value)| {
+        (value, step.list[..index].iter().filter(|other| **other == value).count())
+    }));
+    // The next run records what had finished when a run was killed. The model has to learn of
+    // those results now if an edit makes them stale, or if this step's rows will not show them.
     let killed = std::mem::take(&mut results.killed);
-    if step.edit.is_some() && !killed.is_empty() {
+    if killed.iter().any(|item| step.edit.is_some() || !items.contains(item)) {
         shell.check("piecework run --host -- true; piecework results a -o json > ~/late || true");
         let rows = fs::read_to_string(shell.path("home/late")).unwrap();
         let rows: Value = serde_json::from_str(&rows).unwrap();
@@ -105,9 +110,6 @@ fn run_step(shell: &Shell, options: &str, step: &Step, results: &mut Results) {
         results.current.extend(late.map(|(_, item)| item));
     }
     step.edit.inspect(|edit| apply_edit(shell, options, *edit, results));
-    let items = Vec::from_iter(step.list.iter().enumerate().map(|(index, &value)| {
-        (value, step.list[..index].iter().filter(|other| **other == value).count())
-    }));
     let stale = results.stale.extract_if(.., |item| items.contains(item)).count();
     let done = &mut results.current;
     let (signal, count) = step.signal.unwrap_or(("0", 0));
