@@ -7,12 +7,12 @@ use std::{collections::HashMap, io, sync::Arc};
 
 use anyhow::Context;
 use axum::{body::Body, extract::Query};
-use futures::{AsyncBufReadExt, TryStreamExt};
+use futures::{AsyncBufReadExt, FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use http::{Request, Response, StatusCode, header::CONTENT_LENGTH};
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::transfer::BUCKET_ANNOTATION;
 use piecework_cli::terminal::Terminal;
-use piecework_client::untyped::ApiClient;
+use piecework_client::untyped::{ApiClient, limits::READ_TIMEOUT};
 use piecework_content::Bucket;
 use piecework_jobs::{
     content::{BUCKET_VARIABLE, parse_bucket_url},
@@ -92,16 +92,33 @@ async fn translate_response(
         return Ok(Response::from_parts(head, Body::from_stream(events)));
     }
     let mut object: Value = serde_json::from_slice(&axum::body::to_bytes(body, usize::MAX).await?)?;
-    if let Some(Value::Array(jobs)) = object.get_mut("items") {
-        for job in jobs {
-            translate_job(&history, job, is_selective).await;
+    let is_new = head.status == StatusCode::CREATED;
+    let translated = async move {
+        if let Some(Value::Array(jobs)) = object.get_mut("items") {
+            for job in jobs {
+                translate_job(&history, job, is_selective).await;
+            }
+        } else if let Some(job) = translate_job(&history, &mut object, true).await
+            && is_new
+        {
+            history.save_new(&job).await;
         }
-    } else if let Some(job) = translate_job(&history, &mut object, true).await
-        && head.status == StatusCode::CREATED
-    {
-        history.save_new(&job).await;
-    }
-    Ok(Response::from_parts(head, object.to_string().into()))
+        object.to_string()
+    };
+    Ok(Response::from_parts(head, send_with_heartbeat(translated.boxed())))
+}
+
+/// Sends spaces until `json` is ready. Reading the records of a large Job can take longer than a
+/// response may be silent, and the requests to the bucket have deadlines of their own.
+fn send_with_heartbeat(json: BoxFuture<'static, String>) -> Body {
+    let pieces = stream::unfold(Some(json), |json| async move {
+        let mut json = json?;
+        Some(match tokio::time::timeout(READ_TIMEOUT / 2, &mut json).await {
+            Ok(text) => (text, None),
+            Err(_) => (" ".into(), Some(json)),
+        })
+    });
+    Body::from_stream(pieces.map(io::Result::Ok))
 }
 
 /// Makes a Job with a bucket count items, and returns it. `manifest` stays untyped, so that it
@@ -117,4 +134,21 @@ async fn translate_job(
     manifest["spec"]["completions"] = encoded["spec"]["completions"].take();
     manifest["status"] = encoded["status"].take();
     Some(job)
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_client::untyped::Silent;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn reading_many_records_is_not_taken_for_a_silent_server() {
+        let service = tower::service_fn(|_: KubeRequest| async {
+            let json = tokio::time::sleep(READ_TIMEOUT * 5).map(|()| "[1]".to_owned());
+            io::Result::Ok(Response::new(send_with_heartbeat(json.boxed())))
+        });
+        let client = ApiClient::new(kube::Client::new(service, "default"), Silent);
+        assert_eq!(client.get("/apis").await.unwrap()[0], 1);
+    }
 }
