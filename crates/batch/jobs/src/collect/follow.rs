@@ -38,7 +38,7 @@ impl FileFollower {
         // A gang's restart discards the successes of its members.
         if !uses_gang(&created.job) {
             task.spawn(download_successes(
-                client.silence(),
+                client.clone(),
                 created.clone(),
                 downloader.clone(),
                 stopped,
@@ -65,7 +65,10 @@ impl FileFollower {
         }
         loop {
             match self.download_rest(client).await {
-                Err(Failure::Connection(_)) => tokio::time::sleep(RECONNECT_DELAY).await,
+                Err(Failure::Connection(cause)) => {
+                    client.warn_once(&format!("waiting to download the Job's files: {cause}"));
+                    tokio::time::sleep(RECONNECT_DELAY).await;
+                }
                 result => return result,
             }
         }

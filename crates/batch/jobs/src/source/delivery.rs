@@ -10,12 +10,14 @@ use piecework_batch_api::{
     history::{AttemptEntry, ContainerRole, NODE_LOST_REASON, OutputState},
     launcher::LogChecksum,
 };
-use piecework_client::untyped::{Failure, limit_silence, limits::RECONNECT_DELAY};
+use piecework_client::untyped::{
+    Failure, limit_silence, limits::RECONNECT_DELAY, watcher::OUTAGE_NOTICE_ATTEMPTS,
+};
 use piecework_logs::Checksum;
 use sha2::{Digest, Sha256};
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{
@@ -65,6 +67,8 @@ struct Delivery {
     deadline: Option<Instant>,
     /// Whether the node's stream has reached its end.
     has_followed_to_end: bool,
+    /// How many requests to follow the attempt have failed since the node last sent something.
+    failures: u32,
     has_gap: bool,
     checksum: Checksum,
     /// Used only if a launcher reports the SHA-256 of the log.
@@ -99,6 +103,7 @@ pub(super) fn start(
         row,
         deadline: None,
         has_followed_to_end: false,
+        failures: 0,
         has_gap: false,
         checksum: Checksum::default(),
         sha256: Sha256::default(),
@@ -145,9 +150,15 @@ impl Delivery {
         match result {
             Ok(Some(chunk)) => {
                 self.response = Some(response);
+                self.failures = 0;
                 return self.advance(chunk);
             }
             Err(failure) if self.row.is_some() && !failure.is_not_found() => {
+                self.failures += 1;
+                if self.failures == OUTAGE_NOTICE_ATTEMPTS {
+                    let warning = format!("waiting to read the Job's live output: {failure}");
+                    self.reconnect.client.warn_once(&warning);
+                }
                 self.response = Some(self.send(RECONNECT_DELAY));
             }
             end => {
@@ -183,8 +194,16 @@ impl Delivery {
     }
 
     async fn await_row(&mut self) -> Option<Chunk> {
-        if let Some(row) = self.row.take() {
-            self.accept_row(row.await.ok());
+        if let Some(row) = &mut self.row {
+            // A kubelet can end a stream although its container is still running.
+            let may_be_early = self.has_followed_to_end && self.source.reads_kubelets();
+            let limit = if may_be_early { READ_SILENCE_TIMEOUT } else { Duration::MAX };
+            let Ok(row) = timeout(limit, row).await else {
+                self.has_followed_to_end = false;
+                self.phase = Phase::Following;
+                return None;
+            };
+            self.accept_row(row.ok());
         }
         self.phase = Phase::Done;
         if self.request.is_running {

@@ -59,6 +59,8 @@ struct State {
     rules: ItemRules,
     /// By item index.
     finished: BTreeMap<u32, Vec<Attempt>>,
+    /// The UIDs of the Pods that still had a running container in their last watch event.
+    running_pods: BTreeSet<String>,
     /// Whether the Pods have been listed.
     is_loaded: bool,
 }
@@ -84,10 +86,14 @@ impl State {
     fn build_row(&self, index: u32) -> ItemRow {
         let attempts = self.finished.get(&index).into_iter().flatten().cloned();
         let mut row = self.rules.build_row(index, attempts.map(AttemptEntry::from).collect());
-        // The Job's watch can be ahead of that of the Pods, so the last attempt may still come.
+        // The Job's watch can be ahead of that of the Pods, so the last retry or a sidecar may
+        // still be missing.
         let failures = row.attempts.iter().filter(|entry| entry.attempt.failed).count();
-        let has_all = !self.rules.is_active || failures > count_retries(&self.job) as usize;
-        if row.outcome == ItemOutcome::Failed && !has_all {
+        let lacks_retry =
+            row.outcome == ItemOutcome::Failed && failures <= count_retries(&self.job) as usize;
+        let lacks_container =
+            row.find_chosen().is_some_and(|one| self.running_pods.contains(&one.attempt.pod_uid));
+        if self.rules.is_active && (lacks_retry || lacks_container) {
             row.outcome = ItemOutcome::Pending;
         }
         row
@@ -115,7 +121,13 @@ impl PodSource {
     pub fn new(reconnect: Arc<Reconnect>, job: &Job, is_active: bool, are_kubelets: bool) -> Self {
         let namespace = job.namespace().unwrap_or_default();
         let rules = ItemRules::new(job.clone(), is_active);
-        let state = State { job: job.clone(), rules, finished: BTreeMap::new(), is_loaded: false };
+        let state = State {
+            job: job.clone(),
+            rules,
+            finished: BTreeMap::new(),
+            running_pods: BTreeSet::new(),
+            is_loaded: false,
+        };
         Self {
             job: Arc::new(job.clone()),
             pods_path: build_pods_path(job),
@@ -241,7 +253,14 @@ impl PodSource {
                 let finished = self.add_inputs(finished).await;
                 let mut state = self.state.lock();
                 finished.iter().for_each(|attempt| state.add(attempt));
-                state.is_loaded |= is_list;
+                if is_list {
+                    state.is_loaded = true;
+                    state.running_pods.clear();
+                }
+                for uid in pods.iter().filter_map(ResourceExt::uid) {
+                    state.running_pods.remove(&uid);
+                }
+                state.running_pods.extend(changes.running.iter().map(|one| one.pod_uid.clone()));
                 finished
             }
         };

@@ -13,7 +13,7 @@ use futures::{
 use kube::ResourceExt;
 use piecework_batch_api::{
     history::{Attempt, AttemptEntry, JobRecord, NODE_LOST_REASON},
-    items::{ItemChanges, ItemIndexes, ItemRow, waits_for_records},
+    items::{ItemChanges, ItemIndexes, ItemOutcome, ItemRow, waits_for_records},
 };
 use piecework_client::untyped::Failure;
 use tokio::time::{Instant, sleep_until};
@@ -73,6 +73,31 @@ impl RecordSource {
         })
     }
 
+    /// Returns the rows of the history, with the attempts that only the Pods have.
+    async fn merge_rows(&self, indexes: &[u32]) -> Result<Vec<ItemRow>, Failure> {
+        // Pods come first, because an attempt is recorded before its Pod is removed.
+        let from_pods = match self.has_every_attempt {
+            true => Ok(Vec::new()),
+            false => self.pods.list_rows(indexes).await,
+        };
+        let list = || self.history.list_items(&self.record, indexes);
+        let Some(mut rows) = self.request(list).await? else { return from_pods };
+        let from_pods = match from_pods {
+            // Some users may read only the history.
+            Err(failure) if failure.code() == 403 => Vec::new(),
+            rows => rows?,
+        };
+        for (row, from_pods) in rows.iter_mut().zip(from_pods) {
+            let recorded = BTreeSet::from_iter(row.attempts.iter().map(|entry| entry.attempt.id()));
+            let unrecorded =
+                from_pods.attempts.into_iter().filter(|AttemptEntry { attempt, .. }| {
+                    attempt.exit_code.is_some() && !recorded.contains(&attempt.id())
+                });
+            self.pods.complete_row(row, unrecorded);
+        }
+        Ok(rows)
+    }
+
     /// Returns whether a runner writes the attempt's output to a journal.
     fn has_journal(&self, attempt: &Attempt) -> bool {
         let main = main_container(&self.pods.job);
@@ -101,25 +126,12 @@ impl RecordSource {
 #[async_trait]
 impl Source for RecordSource {
     async fn list_rows(&self, indexes: &[u32]) -> Result<Vec<ItemRow>, Failure> {
-        // Pods come first, because an attempt is recorded before its Pod is removed.
-        let from_pods = match self.has_every_attempt {
-            true => Ok(Vec::new()),
-            false => self.pods.list_rows(indexes).await,
-        };
-        let list = || self.history.list_items(&self.record, indexes);
-        let Some(mut rows) = self.request(list).await? else { return from_pods };
-        let from_pods = match from_pods {
-            // Some users may read only the history.
-            Err(failure) if failure.code() == 403 => Vec::new(),
-            rows => rows?,
-        };
-        for (row, from_pods) in rows.iter_mut().zip(from_pods) {
-            let recorded = BTreeSet::from_iter(row.attempts.iter().map(|entry| entry.attempt.id()));
-            let unrecorded =
-                from_pods.attempts.into_iter().filter(|AttemptEntry { attempt, .. }| {
-                    attempt.exit_code.is_some() && !recorded.contains(&attempt.id())
-                });
-            self.pods.complete_row(row, unrecorded);
+        let rows = self.merge_rows(indexes).await?;
+        // The Pod of such an item can have ended after the Pods were listed.
+        let lacks_failure =
+            rows.iter().any(|row| row.outcome == ItemOutcome::Failed && row.attempts.is_empty());
+        if lacks_failure && !self.has_every_attempt && self.pods.refresh().await.is_ok() {
+            return self.merge_rows(indexes).await;
         }
         Ok(rows)
     }

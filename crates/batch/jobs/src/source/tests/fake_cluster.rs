@@ -66,6 +66,8 @@ pub enum Fault {
     Break,
     /// The response stops after that byte, and stays open.
     Silence,
+    /// The response ends after that byte, as if it were whole.
+    End,
     Refuse,
 }
 
@@ -93,6 +95,8 @@ pub struct World {
     pub is_down: bool,
     pub has_failing_history: bool,
     pub is_manifest: bool,
+    /// Makes every Pod show a sidecar that is still running, as an outdated watch event can.
+    pub has_running_sidecars: bool,
 }
 
 #[derive(Clone)]
@@ -122,7 +126,7 @@ impl FakeCluster {
             .unwrap()
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut World) -> T) -> T {
+    pub fn change<T>(&self, change: impl FnOnce(&mut World) -> T) -> T {
         let mut world = self.world.lock();
         world.version += 1;
         change(&mut world)
@@ -226,6 +230,7 @@ impl FakeCluster {
     }
 
     fn list_pods(&self) -> Vec<Value> {
+        let has_running_sidecars = self.world.lock().has_running_sidecars;
         let build = |(name, pod): (&usize, &FakePod)| {
             let time = Timestamp::from_second(*name as i64).unwrap();
             let (phase, state) = match pod.exit_code {
@@ -235,7 +240,7 @@ impl FakeCluster {
                     json!({"terminated": {"exitCode": code, "startedAt": time}}),
                 ),
             };
-            json!({
+            let mut pod = json!({
                 "metadata": {
                     "name": name.to_string(),
                     "uid": name.to_string(),
@@ -245,7 +250,15 @@ impl FakeCluster {
                 },
                 "spec": {"containers": [{"name": "main"}]},
                 "status": {"phase": phase, "containerStatuses": [{"name": "main", "state": state}]},
-            })
+            });
+            if has_running_sidecars {
+                let state = json!({"running": {"startedAt": time}});
+                pod["spec"]["initContainers"] =
+                    json!([{"name": "side", "restartPolicy": "Always"}]);
+                pod["status"]["initContainerStatuses"] = json!([{"name": "side", "state": state}]);
+                pod["status"]["phase"] = "Running".into();
+            }
+            pod
         };
         self.world.lock().pods.iter().filter(|(_, pod)| !pod.is_removed).map(build).collect()
     }
@@ -327,6 +340,7 @@ impl FakeCluster {
                 pieces.take(1).chain(stream::iter([Err(io::Error::other("reset"))])).boxed()
             }
             Some(Fault::Silence) => pieces.take(1).chain(stream::pending()).boxed(),
+            Some(Fault::End) => pieces.take(1).boxed(),
             Some(Fault::Refuse) => return refuse(StatusCode::SERVICE_UNAVAILABLE),
         };
         Body::from_stream(body).into_response()

@@ -209,3 +209,56 @@ async fn output_that_was_freed_after_its_delivery_is_whole() {
     let later = read_finished(&source, find_chosen(&source, 0).await).await;
     assert_eq!(later, (String::new(), vec![Gap::Dropped]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_says_why_it_has_no_live_output() {
+    for kind in KINDS {
+        let cluster = FakeCluster::new(kind);
+        cluster.start(0, "a");
+        let source = cluster.open(Patience::Endless).await;
+        cluster.world.lock().faults.extend([Fault::Refuse; 20]);
+        let attempt = source.list_running().await.unwrap().remove(0);
+        let output = source.follow_output(attempt, ReadOptions::default());
+        output.any(|chunk| std::future::ready(matches!(chunk, Chunk::Data(..)))).await;
+        let warnings = source.reconnect.client.warnings();
+        assert!(matches!(&warnings[..], [only] if only.contains("live output")), "{warnings:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_output_continues_after_a_kubelet_has_ended_the_stream() {
+    let cluster = FakeCluster::new(Kind::Pods);
+    cluster.start(0, "ab");
+    let source = cluster.open(Patience::Endless).await;
+    cluster.world.lock().faults.push_back(Fault::End);
+    let attempt = source.list_running().await.unwrap().remove(0);
+    let output = source.follow_output(attempt, ReadOptions::default());
+    let data = output.filter(|chunk| std::future::ready(*chunk != Chunk::Pause));
+    assert_eq!(collect(data.take(2).boxed()).await, ("ab".into(), vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_counted_item_is_pending_until_its_pod_shows_that_all_containers_have_ended() {
+    let cluster = FakeCluster::new(Kind::Pods);
+    cluster.change(|world| (world.is_manifest, world.has_running_sidecars) = (true, true));
+    cluster.run(0, "a", 0).await;
+    let source = cluster.open(Patience::Endless).await;
+    let rows = source.watch_rows(true).flat_map(|changes| stream::iter(changes.unwrap().items));
+    let mut outcomes = rows.map(|row| row.outcome);
+    assert_eq!(outcomes.next().await, Some(Pending));
+    cluster.change(|world| world.has_running_sidecars = false);
+    assert_eq!(outcomes.next().await, Some(Succeeded));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_that_is_not_recorded_yet_is_found_in_a_later_pod() {
+    let cluster = FakeCluster::new(Kind::Server);
+    cluster.world.lock().is_manifest = true;
+    let source = cluster.open(Patience::Endless).await;
+    source.list_rows(&[0]).await.unwrap();
+    cluster.run(1, "a", 1).await;
+    cluster.run(1, "b", 1).await;
+    cluster.world.lock().records.clear();
+    let row = source.list_rows(&[1]).await.unwrap().remove(0);
+    assert_eq!((row.outcome, row.attempts.len()), (Failed, 2));
+}
