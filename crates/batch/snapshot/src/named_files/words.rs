@@ -71,6 +71,13 @@ impl Search<'_, '_> {
         if let Some(end) = word.iter().position(|byte| *byte == b'=') {
             self.add_path(&word[end + 1..], Role::Unknown);
         }
+        if self.state.previous == b"-m" {
+            // Python runs one of these files for `-m a.b`.
+            let module = word.split(|byte| *byte == b'.').collect::<Vec<_>>().join(&b'/');
+            for suffix in [&b".py"[..], b"/__main__.py"] {
+                self.add_path(&[&module, suffix].concat(), Role::Unknown);
+            }
+        }
         self.state.advance(word);
         if depth < MAX_NESTING && word.iter().any(|byte| SEPARATORS.contains(byte)) {
             self.add_script(word, depth + 1);
@@ -191,6 +198,8 @@ mod tests {
             (&["cat", "a b.txt"][..], "a b.txt"),
             (&["fit", "--config=c.toml"], "c.toml"),
             (&["true"], "value.csv"),
+            (&["python3", "-m", "model.fit"], "model/fit.py"),
+            (&["sh", "-c", "python3 -m model"], "model/__main__.py"),
             (&["sh", "-c", "cat<in|sort"], "in"),
             (&["sh", "-c", r#"cat "${DATA}"/'a b' c\ d"#], "/my data/a b"),
             (&["sh", "-c", r"cat c\ d"], "c d"),
