@@ -72,6 +72,22 @@ fn a_running_job_satisfies_only_an_unchanged_submission() {
 }
 
 #[host_test(Root)]
+fn a_partial_rerun_names_the_script_that_has_changed() {
+    let script = r#"
+        echo '[ $1 != 2 ]' > s.sh
+        exits 1 piecework run --name a --host --array 1-3 -- sh s.sh {}
+        exits 1 piecework rerun a --failed
+        grep stale err && false
+        echo true > s.sh
+        exits 0 piecework rerun a --failed
+        grep 'Warning: 2 of 2 results may be stale' err
+        grep 's.sh has changed (2 items)' err
+        exits 0 piecework rerun a --index 1,3
+        ! grep stale err"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
 fn files_beyond_the_size_of_a_record_are_not_called_new() {
     let script = r#"
         mkdir d

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::custom_owner::CustomOwner;
-use piecework_batch_api::history::JobOutcome;
+use piecework_batch_api::{history::JobOutcome, items::ItemIndexes};
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use serde_json::Value;
@@ -20,6 +20,7 @@ use crate::{
     caller::Caller,
     fields::{encode, is_command_job},
     manifest::write_job,
+    resume::warn_about_kept_results,
     sweep::{ItemList, ItemSelection, Sweep},
 };
 
@@ -78,6 +79,17 @@ pub async fn plan(
     }
     if !changes.sources.is_empty() {
         items = ItemList::from_inputs(&job, &inputs);
+    }
+    if let Some(caller) = caller.filter(|_| changes.name.is_none() && changes.sources.is_empty()) {
+        let replaced = match &spec.selection {
+            ItemSelection::All => None,
+            ItemSelection::Unsuccessful => Some(ItemIndexes::default()),
+            ItemSelection::Indexes(indexes) => Some(indexes.clone()),
+        };
+        if let Some(replaced) = replaced {
+            Box::pin(warn_about_kept_results(sweep, &job, &items, &inputs, &replaced, caller))
+                .await?;
+        }
     }
     let remainder = sweep.select(&mut job, &mut items, &spec.selection).await?;
 

@@ -31,7 +31,7 @@ use piecework_jobs::{
     fields,
     manifest::{read_job, write_job},
     requests::decode,
-    resume::{self, ResumePlan, Resumption},
+    resume::{self, ResumePlan, Resumption, SharedFiles},
     submit::{capacity, inputs, request::SubmitRequest, upload::Upload},
     sweep::SweepBase,
 };
@@ -99,6 +99,8 @@ pub struct Workload {
     /// Set for `--resume`, which [`Self::resume`] applies.
     pub resumes: bool,
     pub(crate) stale: Option<StalePolicy>,
+    /// The files that must not be edited while a resumed command runs.
+    pub shared_files: SharedFiles,
     /// Whether the command has a `--name`, under which it can be resumed.
     pub(crate) is_named: bool,
     /// Whether nothing will be created, so that only a dry run can find what the server rejects.
@@ -234,7 +236,8 @@ impl Workload {
             policy: self.stale,
         };
         let message = match Box::pin(resume::plan(client, request, command)).await? {
-            ResumePlan::Create(base) => {
+            ResumePlan::Create(base, shared_files) => {
+                self.shared_files = shared_files;
                 self.base = Some(*base);
                 return Ok(write_job(object, &job)?);
             }

@@ -21,7 +21,15 @@ for row in 's.sh 1' 'settings 2'; do
     eventually "[ -e started.1 -a -e started.$count ]"
     echo '# edited' >> $file
     touch go.1 go.2
-    wait $!
+    exits 2 wait $!
     exits 2 resume edited$count $count
     grep "$file changed while it was in use" err
 done
+
+# The second item stands for a user who replaces the script, which the third one then runs.
+echo 'echo old; [ $1 != 2 ] || mv new.sh mixed.sh' > mixed.sh
+echo 'echo new' > new.sh
+mixed() { piecework run --name mixed --resume -k --host -j1 --array 1-3 "$@" -- sh mixed.sh {}; }
+exits 2 mixed
+grep 'has ended, but 2 of 3 results may be stale' err
+mixed --stale rerun | uniq | equals new

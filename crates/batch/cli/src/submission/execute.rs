@@ -119,6 +119,14 @@ pub async fn submit_and_follow(
         }
         return code;
     }
+    if let ([job], COMPLETE) = (&submission.jobs[..], code) {
+        let [namespace, uid] = [job.job.namespace(), job.job.uid()].map(Option::unwrap_or_default);
+        let checking = workload.shared_files.ensure_unedited(&context.client, &namespace, &uid);
+        if let Err(failure) = Box::pin(checking).await {
+            progress.print_note(&failure.to_string());
+            code = REJECTED;
+        }
+    }
     if code == COMPLETE {
         let result = tokio::select! {
             biased;

@@ -64,12 +64,12 @@ impl FileView {
 }
 
 /// How the current command and list name a path.
-#[derive(Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Naming {
     pub items: Vec<u32>,
     pub role: Role,
     is_script: bool,
-    is_named_by_all: bool,
+    pub is_named_by_all: bool,
 }
 
 /// Returns the paths that the items of `job` name, as they are on this machine. `job` must have all
@@ -146,16 +146,13 @@ struct Sighting {
     has_unrecorded_successors: bool,
 }
 
-/// Adds the changes of files outside the upload, in the directory `upload` if there is one. `done`
-/// has the items with a result. Returns the logs that have lost contents. Blocks.
-pub(super) fn compare(
+/// Returns the sightings of each file, newest first, and the items that named too many files to
+/// record them. `changes` gets the latter too.
+fn collect_sightings(
     survey: &Survey,
     done: &ItemIndexes,
-    named: &HashMap<PathBuf, Naming>,
-    upload: Option<&Path>,
     changes: &mut Changes,
-) -> Vec<String> {
-    // The newest sighting of each file comes first.
+) -> (HashMap<PathBuf, Vec<Sighting>>, ItemIndexes) {
     let mut files = HashMap::<PathBuf, Vec<Sighting>>::new();
     let mut overflowed = Vec::new();
     let mut has_unrecorded_successors = false;
@@ -178,6 +175,35 @@ pub(super) fn compare(
             }
         }
     }
+    (files, ItemIndexes::from_iter(overflowed))
+}
+
+/// Like [`compare`], but only for the files in `named`. Blocks.
+pub(super) fn compare_only(
+    survey: &Survey,
+    done: &ItemIndexes,
+    named: &HashMap<PathBuf, Naming>,
+) -> Changes {
+    let (files, _) = collect_sightings(survey, done, &mut Changes::default());
+    let mut changes = Changes::default();
+    for (path, naming) in named {
+        let Some(sightings) = files.get(path) else { continue };
+        let now = FileState::read(path, sightings[0].observation.after);
+        NamedFile::new(now, naming, sightings).add_changes(path, sightings, &mut changes);
+    }
+    changes
+}
+
+/// Adds the changes of files outside the upload, in the directory `upload` if there is one. `done`
+/// has the items with a result. Returns the logs that have lost contents. Blocks.
+pub(super) fn compare(
+    survey: &Survey,
+    done: &ItemIndexes,
+    named: &HashMap<PathBuf, Naming>,
+    upload: Option<&Path>,
+    changes: &mut Changes,
+) -> Vec<String> {
+    let (files, overflowed) = collect_sightings(survey, done, changes);
     let unnamed = Naming::default();
     let mut emptied = Vec::new();
     for (path, sightings) in &files {
@@ -188,15 +214,8 @@ pub(super) fn compare(
         if file.is_log(newest) && now.size() < newest.after.size() {
             emptied.push(show(path));
         }
-        for Sighting { observation, items, .. } in sightings {
-            if let Some(verb) = file.judge(observation) {
-                let evidence =
-                    format!("{:?}", [observation.after, now].map(FileState::fingerprint));
-                changes.add(format!("{} {verb}", show(path)), evidence, items.iter().copied());
-            }
-        }
+        file.add_changes(path, sightings, changes);
     }
-    let overflowed = ItemIndexes::from_iter(overflowed);
     let is_uploaded = |path: &Path| upload.is_some_and(|directory| path.starts_with(directory));
     for (path, naming) in
         named.iter().filter(|(path, naming)| naming.role == Role::Unknown && !is_uploaded(path))
@@ -266,6 +285,16 @@ impl<'a> NamedFile<'a> {
             || all.clone().any(|each| each.before.fingerprint() != start.fingerprint());
         let is_written_by_each = is_own && !naming.is_script && all.all(Observation::has_changed);
         Self { now, naming, newest, is_written_by_each }
+    }
+
+    fn add_changes(&self, path: &Path, sightings: &[Sighting], changes: &mut Changes) {
+        for Sighting { observation, items, .. } in sightings {
+            if let Some(verb) = self.judge(observation) {
+                let evidence =
+                    format!("{:?}", [observation.after, self.now].map(FileState::fingerprint));
+                changes.add(format!("{} {verb}", show(path)), evidence, items.iter().copied());
+            }
+        }
     }
 
     /// Says how the file has changed for the items of one observation, if it has.

@@ -4,6 +4,7 @@
 mod changes;
 mod context;
 mod files;
+mod shared_files;
 mod uploads;
 
 use std::{collections::HashMap, os::unix::fs::MetadataExt, path::PathBuf};
@@ -21,13 +22,14 @@ use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::{count, format_list, neutralize};
 use piecework_snapshot::named_files::Role;
 
-pub use self::context::record;
+pub(crate) use self::shared_files::warn_about_kept_results;
 use self::{
     changes::Changes,
     context::Context,
     files::Naming,
     uploads::{Collected, UploadUse},
 };
+pub use self::{context::record, shared_files::SharedFiles};
 use crate::{
     access::job_spec,
     authorship::find_other_user,
@@ -61,7 +63,8 @@ pub struct Resumption<'a> {
 
 /// What `--resume` has to do.
 pub enum ResumePlan {
-    Create(Box<SweepBase>),
+    /// Create the Job, and check these files when it has ended.
+    Create(Box<SweepBase>, SharedFiles),
     /// Nothing, because this Job is running all items that have no success.
     Running(Box<Job>),
     /// Nothing, because there are no items and there were none before.
@@ -90,6 +93,12 @@ pub async fn plan(
         return Err(refuse(&name, transfer::REQUIREMENT));
     }
     let mut items = ItemList::from_inputs(job, command.inputs);
+    let named = files::list_named(job, &items, command.inputs, request.caller.as_ref())?;
+    let policy = command.policy;
+    let select_shared = |named| match policy {
+        Some(StalePolicy::Keep) => SharedFiles::default(),
+        _ => SharedFiles::select(named),
+    };
     let sweep = loop {
         if let Some(caller) = &request.caller {
             record(client, &request.namespace, job, caller).await?;
@@ -100,7 +109,7 @@ pub async fn plan(
             return Ok(if items.indexes.is_empty() {
                 ResumePlan::Empty
             } else {
-                ResumePlan::Create(base.into())
+                ResumePlan::Create(base.into(), select_shared(named))
             });
         };
         let is_active = sweep.newest.outcome == JobOutcome::Active && sweep.newest.exists;
@@ -110,7 +119,6 @@ pub async fn plan(
         if !is_active && !sweep.is_stopping().await? {
             break sweep;
         } else if request.detach {
-            let named = files::list_named(job, &items, command.inputs, request.caller.as_ref())?;
             let is_same = command.policy.is_none()
                 && context::compare(&sweep.newest.job, job).is_empty()
                 && !has_newer_files(&sweep.newest.job, &named, command.upload.as_deref());
@@ -127,7 +135,7 @@ pub async fn plan(
     sweep.ensure_finished().await?;
     let [before, now] = [&sweep.newest.job, job].map(describe_parameters);
     let (remainder, replaceable) = match command.policy {
-        _ if before == now => select(&sweep, request, &mut command, &mut items).await?,
+        _ if before == now => select(&sweep, request, &mut command, &named, &mut items).await?,
         Some(StalePolicy::Rerun) => Default::default(),
         _ => {
             let problem = format!(
@@ -142,7 +150,7 @@ pub async fn plan(
     sweep.link(command.job, items.number, remainder.continuation).await?;
     client.inform(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
     let base = SweepBase { name, newest: Some(sweep.newest), parts: remainder.parts, replaceable };
-    Ok(ResumePlan::Create(base.into()))
+    Ok(ResumePlan::Create(base.into(), select_shared(named)))
 }
 
 /// Narrows the Job, and also returns [`SweepBase::replaceable`].
@@ -150,6 +158,7 @@ async fn select(
     sweep: &Sweep,
     request: &SubmitRequest,
     command: &mut Resumption<'_>,
+    named: &HashMap<PathBuf, Naming>,
     items: &mut ItemList,
 ) -> Result<(Remainder, Vec<PathBuf>), Failure> {
     let client = &sweep.reader.client;
@@ -168,8 +177,7 @@ async fn select(
     let done = survey.whole.difference(&ItemIndexes::from_iter(damaged));
     let lost = survey.succeeded.difference(&done);
 
-    let named = files::list_named(command.job, items, command.inputs, request.caller.as_ref())?;
-    let mut changes = find_changes(client, request, command, &named, &survey, &done).await?;
+    let mut changes = find_changes(client, request, command, named, &survey, &done).await?;
     let mut context = Context::from_job(command.job).unwrap_or_default();
     let earlier = Context::from_job(newest).unwrap_or_default();
     context.accepted = changes.accept(Some(&earlier.accepted));
@@ -188,7 +196,7 @@ async fn select(
         Some(StalePolicy::Rerun) => {
             client.inform(&format!("replacing {amount}:{}", changes.describe()));
             let logs = files::list_appended(
-                &named,
+                named,
                 &stale,
                 command.upload.as_deref().map(Upload::directory),
             );
