@@ -106,6 +106,8 @@ finish_layout() {
     {
         printf '{"created":"1970-01-01T00:00:00Z","architecture":"%s",' "$architecture"
         printf '"os":"linux","config":{%s},' "$run_config"
+        # Podman adds to the history in a build, and then requires an entry for every layer.
+        printf '"history":[{"created":"1970-01-01T00:00:00Z"}],'
         printf '"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' "$diff"
     } >"$work/config.json"
     read -r config config_size < <(store_blob "$work/config.json")
