@@ -230,9 +230,30 @@ fn images_from_podman_run_with_their_entrypoint() {
         piecework image import tool
         exits 0 piecework run --image tool --keep-entrypoint --each word=b -- '-a {word}'
         grep -x -e '-a b' out
-        piecework run --dry-run --image app:1 | sed s/IfNotPresent/Never/ > job.yaml
-        exits 2 piecework run job.yaml
-        grep 'localhost/app:1 is available' err
+        piecework run --image app:1 --keep-entrypoint -- short | equals short
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn a_short_name_runs_the_newest_import_of_either_spelling() {
+    let shell = Shell::with_busybox(Account::Root);
+    piecework_images::write_empty_layout(&shell.path("empty")).unwrap();
+    shell.check(
+        r#"
+        trap 'piecework server --stop' EXIT
+        import() { piecework image import "../../$1" --name "$2"; }
+        for options in '' --attach; do
+            import empty app:1
+            import layout localhost/app:1
+            piecework run $options --image app:1 -- true
+            import empty localhost/app:1
+            import layout app:1
+            piecework run $options --image app:1 -- true
+            piecework image rm app:1
+            piecework image ls -q > names
+            exits 1 grep app:1 names
+        done
         "#,
     );
 }

@@ -155,10 +155,11 @@ impl CurrentImage {
         if exact
             .and_then(ServerImage::parse)
             .is_none_or(|image| image.namespace == SHARED_NAMESPACE)
-            && let Some(Ok(reference)) = find_reference(&job).map(Reference::parse)
+            && let Some(reference) = find_reference(&job)
             && let Some(Ok(store)) = request.image_dir.as_deref().map(ImageStore::open)
+            && let Ok(Some(exact)) = store.find_exact_name(reference).await
         {
-            digests.extend(store.find_digest(&reference).await.ok().flatten());
+            digests.push(strip_repository(&exact).to_owned());
         }
         Ok(Self(digests))
     }

@@ -4,8 +4,11 @@
 
 use std::{collections::BTreeMap, fmt, fs::File, path::Path, sync::Arc};
 
-use futures::{StreamExt, TryStreamExt};
-use piecework_content::{ApiBlobs, BlobStore, Digest, Error as ContentError, stream_file};
+use futures::{
+    StreamExt, TryStreamExt,
+    future::{join, try_join_all},
+};
+use piecework_content::{ApiBlobs, BlobStore, Digest, Error as ContentError, Tag, stream_file};
 use serde::Serialize;
 
 use crate::{
@@ -63,12 +66,11 @@ impl ServerImage {
         if let Some(image) = Self::parse(reference) {
             return Ok(Some(image));
         }
-        let Ok(name) = Reference::parse(reference) else { return Ok(None) };
-        let name = name.to_string();
+        let Ok(names) = Reference::list_spellings(reference) else { return Ok(None) };
         let [own, shared] =
             [namespace, SHARED_NAMESPACE].map(|namespace| ApiBlobs::new(client.clone(), namespace));
         // Most images are in neither, so ask for both in one round trip.
-        let (own, shared) = futures::future::join(own.get_tag(&name), shared.get_tag(&name)).await;
+        let (own, shared) = join(find_newest(&own, &names), find_newest(&shared, &names)).await;
         for (namespace, found) in
             [(namespace.to_owned(), own), (SHARED_NAMESPACE.to_owned(), shared)]
         {
@@ -104,6 +106,13 @@ impl ServerImage {
         let size = manifest.iter_blobs().map(|blob| blob.size).fold(0, u64::saturating_add);
         Ok((manifest.config.digest, size))
     }
+}
+
+/// Returns the tag that was set last among `names`.
+async fn find_newest(blobs: &ApiBlobs, names: &[Reference]) -> Result<Option<Tag>, ContentError> {
+    let names = Vec::from_iter(names.iter().map(Reference::to_string));
+    let tags = try_join_all(names.iter().map(|name| blobs.get_tag(name))).await?;
+    Ok(tags.into_iter().flatten().max_by_key(|tag| tag.created))
 }
 
 /// Returns whether the server is known not to be piecework. Only then does a refusal mean that it
@@ -157,14 +166,17 @@ impl NamespaceImages {
         Ok(tags.into_iter().map(|tag| (tag.name, self.identify(tag.root))).collect())
     }
 
-    /// Removes a tag, and returns whether it existed.
+    /// Removes a tag in each of its spellings, and returns whether one existed.
     ///
     /// # Errors
     ///
     /// Fails if the reference is invalid or the user may not remove it.
     pub async fn remove(&self, reference: &str) -> Result<bool, Error> {
-        let name = Reference::parse(reference)?.to_string();
-        Ok(self.blobs.delete_tag(&name).await?)
+        let mut existed = false;
+        for name in Reference::list_spellings(reference)? {
+            existed |= self.blobs.delete_tag(&name.to_string()).await?;
+        }
+        Ok(existed)
     }
 
     /// Sends the images of an archive, and returns their names. Unpacks no layer, and so needs no

@@ -54,12 +54,12 @@ impl Images {
         if matches!(parsed.version, Version::Digest(_)) {
             return Ok(parsed.to_string());
         }
-        let prefix = format!("{}@", parsed.name());
         if let Images::Store(store) = self
-            && let Some(digest) = store.find_digest(&parsed).await?
+            && let Some(exact) = store.find_exact_name(reference).await?
         {
-            return Ok(format!("{prefix}{digest}"));
+            return Ok(exact);
         }
+        let prefix = format!("{}@", parsed.name());
         let image = self.get(reference).await?.ok_or_else(|| Error::NotFound(reference.into()))?;
         Ok(image.references.into_iter().find(|name| name.starts_with(&prefix)).unwrap_or(image.id))
     }

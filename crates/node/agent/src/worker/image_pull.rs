@@ -146,9 +146,8 @@ async fn find_or_pull(
         };
     }
     if policy == Some("Never") && !piecework_images::host::is_reserved(&reference) {
-        let hint = suggest_local_name(context, pod, images, &reference).await.unwrap_or_default();
         let message =
-            format!("Container image {reference:?} is not present with pull policy of Never{hint}");
+            format!("Container image {reference:?} is not present with pull policy of Never");
         events::publish_warning(
             context,
             pod,
@@ -186,8 +185,7 @@ async fn find_or_pull(
             report_invalid_name(context, pod, container, &reference, &detail)
         }
         Err(error) => {
-            let hint = suggest_local_name(context, pod, images, &reference).await;
-            let message = format!("{error}{}", hint.unwrap_or_default());
+            let message = error.to_string();
             events::publish_warning(
                 context,
                 pod,
@@ -219,22 +217,6 @@ async fn find_or_pull(
             failed(ImageFailure::Pull, message)
         }
     }
-}
-
-/// Returns the end of an error message if the Pod could use `localhost/REFERENCE`, which is what
-/// Podman and Buildah call an image that was built as `REFERENCE`.
-async fn suggest_local_name(
-    context: &Context,
-    pod: &Pod,
-    images: &PodImages,
-    reference: &str,
-) -> Option<String> {
-    let name = format!("localhost/{reference}");
-    let namespace = pod.metadata.namespace.as_deref()?;
-    if access::find(context, pod, images, &name).await.ok()?.is_none() {
-        ServerImage::resolve(&context.client, namespace, &name).await.ok()??;
-    }
-    Some(format!("; the image {name} is available, so use that name if you meant it"))
 }
 
 async fn pull(

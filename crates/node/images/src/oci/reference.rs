@@ -68,11 +68,7 @@ impl Reference {
             None => (name, None),
         };
         let (registry, repository) = match path.split_once('/') {
-            Some((first, rest))
-                if first.contains(['.', ':']) || first == "localhost" || first.starts_with('[') =>
-            {
-                (first.to_string(), rest.to_string())
-            }
+            Some((first, rest)) if names_registry(first) => (first.to_string(), rest.to_string()),
             Some(_) => (DEFAULT_REGISTRY.to_string(), path.to_string()),
             None => (DEFAULT_REGISTRY.to_string(), format!("library/{path}")),
         };
@@ -116,6 +112,22 @@ impl Reference {
         Ok(Self { registry, repository, version })
     }
 
+    /// Returns the names under which an image called `text` may have been built or imported. The
+    /// first is that of [`Self::parse`]. Podman and Buildah put a tag that names no registry under
+    /// `localhost`, so such a tag has a second one.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::parse`].
+    pub fn list_spellings(text: &str) -> Result<Vec<Self>, Error> {
+        let mut names = vec![Self::parse(text)?];
+        let has_registry = text.split_once('/').is_some_and(|(first, _)| names_registry(first));
+        if !has_registry && !text.contains('@') {
+            names.extend(Self::parse(&format!("localhost/{text}")).ok());
+        }
+        Ok(names)
+    }
+
     /// Returns the registry and repository, without the tag or digest.
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
@@ -125,6 +137,11 @@ impl Reference {
     pub fn is_loopback(&self) -> bool {
         is_loopback(&self.registry)
     }
+}
+
+/// Returns whether the first component of a path is a registry, and not a part of the repository.
+fn names_registry(component: &str) -> bool {
+    component.contains(['.', ':']) || component == "localhost" || component.starts_with('[')
 }
 
 /// Returns whether `host` or `host:port` is `localhost` or a loopback address.

@@ -40,6 +40,23 @@ pub struct ReferenceIndex {
 }
 
 impl ReferenceIndex {
+    /// Returns the entries that a name can mean: its own, and an import under its other spelling.
+    pub fn list_matches(&self, query: &str) -> Vec<(&String, &ReferenceEntry)> {
+        let names = Reference::list_spellings(query).unwrap_or_default();
+        let matches = names.iter().enumerate().filter_map(|(position, name)| {
+            let found = self.references.get_key_value(&name.to_string());
+            found.filter(|(_, entry)| position == 0 || !entry.pulled)
+        });
+        matches.collect()
+    }
+
+    /// Returns the entry that a name means: the newest import, or else what was pulled.
+    pub fn find(&self, query: &str) -> Option<(&String, &ReferenceEntry)> {
+        self.list_matches(query)
+            .into_iter()
+            .max_by_key(|(_, entry)| (!entry.pulled, entry.sequence))
+    }
+
     /// Sets a reference. A Job may be pinned to the import that it replaces, which therefore stays
     /// as `REPOSITORY@DIGEST` until the disk fills up, like a pulled image.
     fn insert(&mut self, name: &str, entry: ReferenceEntry) {
@@ -68,6 +85,9 @@ pub struct ReferenceEntry {
     /// True if pulled from a registry, false if imported.
     #[serde(default)]
     pub pulled: bool,
+    /// Orders the entries by when they were set, whatever happens to the clock.
+    #[serde(default)]
+    pub sequence: u64,
     /// The [`crate::server::ServerImage`] as which the directory's server has this import.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub published: Option<String>,
@@ -451,6 +471,7 @@ impl ContentStore {
         }
         sync_directory(&self.root.join("layers"))?;
         self.update_references(|index| {
+            let newest = index.references.values().map(|entry| entry.sequence).max();
             for reference in references {
                 index.insert(
                     reference,
@@ -458,6 +479,7 @@ impl ContentStore {
                         manifest: manifest_digest.to_string(),
                         digest: digest.to_string(),
                         pulled,
+                        sequence: newest.unwrap_or_default() + 1,
                         published: None,
                     },
                 );

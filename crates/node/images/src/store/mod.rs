@@ -165,18 +165,20 @@ impl ImageStore {
         .await
     }
 
-    /// Returns the names of the imports that have not been sent to the directory's server.
+    /// Returns the names of the imports that have not been sent to the directory's server, oldest
+    /// first. The server must get them in that order, because its newest tag wins.
     pub fn list_unpublished(&self) -> Result<Vec<String>, Error> {
-        let mut entries = self.content.read_references()?.references;
-        entries.retain(|_, entry| !entry.pulled && entry.published.is_none());
-        Ok(entries.into_keys().collect())
+        let mut entries = Vec::from_iter(self.content.read_references()?.references);
+        entries.retain(|(_, entry)| !entry.pulled && entry.published.is_none());
+        entries.sort_by_key(|(_, entry)| entry.sequence);
+        Ok(entries.into_iter().map(|(name, _)| name).collect())
     }
 
-    /// Returns the digest that `reference` had in its registry or archive.
-    pub async fn find_digest(&self, reference: &Reference) -> Result<Option<String>, Error> {
+    /// Returns `REPOSITORY@DIGEST`, with the digest that the image had in its registry or archive.
+    pub async fn find_exact_name(&self, reference: &str) -> Result<Option<String>, Error> {
         let content = self.content.clone();
-        let mut index = pull::run_read(move || content.read_references()).await?;
-        Ok(index.references.remove(&reference.to_string()).map(|entry| entry.digest))
+        let index = pull::run_read(move || content.read_references()).await?;
+        index.find(reference).map(|(name, entry)| format_exact_name(name, entry)).transpose()
     }
 
     /// Lists images, ordered by their first reference. Corrupt ones are skipped with a warning.
@@ -232,11 +234,8 @@ impl ImageStore {
                 return Ok(None);
             };
             // A corrupt imported image must not be replaced by a registry image of the same name.
-            let is_pulled = match Reference::parse(&query)
-                .ok()
-                .and_then(|name| index.references.get(&name.to_string()))
-            {
-                Some(entry) => entry.pulled,
+            let is_pulled = match index.find(&query) {
+                Some((_, entry)) => entry.pulled,
                 None => index
                     .references
                     .values()
@@ -377,7 +376,12 @@ impl ImageStore {
     }
 }
 
-/// Removes a reference, or all references to an ID, from the index.
+fn format_exact_name(name: &str, entry: &content::ReferenceEntry) -> Result<String, Error> {
+    Ok(format!("{}@{}", Reference::parse(name)?.name(), entry.digest))
+}
+
+/// Removes a reference, or all references to an ID, from the index. A short name loses both of its
+/// spellings, because it would otherwise mean the older import again.
 fn remove_references(
     content: &ContentStore,
     query: &str,
@@ -388,15 +392,15 @@ fn remove_references(
     if manifests.is_empty() {
         return Err(Error::NotFound(query.to_owned()));
     }
-    let name = Reference::parse(query).map(|r| r.to_string()).unwrap_or_default();
+    let names = Vec::from_iter(index.list_matches(query).into_iter().map(|(name, _)| name.clone()));
     let mut removed = index.references;
-    let is_name = removed.contains_key(&name);
-    removed.retain(
-        |key, entry| if is_name { *key == name } else { manifests.contains(&entry.manifest) },
-    );
+    removed.retain(|name, entry| match names.is_empty() {
+        true => manifests.contains(&entry.manifest),
+        false => names.contains(name),
+    });
     let mut kept = BTreeMap::new();
     for (name, entry) in removed.iter().filter(|(_, entry)| keeps(&entry.digest)) {
-        let exact = format!("{}@{}", Reference::parse(name)?.name(), entry.digest);
+        let exact = format_exact_name(name, entry)?;
         kept.insert(exact, content::ReferenceEntry { pulled: true, ..entry.clone() });
     }
     let change = |index: &mut content::ReferenceIndex| {
@@ -430,7 +434,7 @@ fn find_manifests(
         let name = reference.to_string();
         let find_published =
             || index.references.values().find(|entry| entry.published.as_ref() == Some(&name));
-        if let Some(entry) = index.references.get(&name).or_else(find_published) {
+        if let Some(entry) = index.find(query).map(|(_, entry)| entry).or_else(find_published) {
             return Ok(vec![entry.manifest.clone()]);
         }
         if let Version::Digest(digest) = &reference.version {

@@ -369,3 +369,48 @@ async fn skips_attestations() {
     let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     assert_eq!(store.import(&source, None).await.unwrap().len(), 1);
 }
+
+/// Imports an image whose only file is `version`, under `name`.
+async fn import_version(store: &ImageStore, name: &str, version: &str) {
+    let layout = tempfile::tempdir().unwrap();
+    write_layout(layout.path(), None, &[layer(&[file("version", version)])], Compression::Plain);
+    store.import(layout.path(), Some(name)).await.unwrap();
+}
+
+async fn read_version(store: &ImageStore, name: &str) -> Option<String> {
+    let image = store.get(name).await.unwrap()?;
+    Some(std::fs::read_to_string(image.layers[0].join("version")).unwrap())
+}
+
+#[tokio::test]
+async fn a_short_name_means_the_newest_import_of_either_spelling() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(directory.path()).unwrap();
+    for (name, version) in [("localhost/app:1", "1"), ("app:1", "2"), ("localhost/app:1", "3")] {
+        import_version(&store, name, version).await;
+        assert_eq!(read_version(&store, "app:1").await.unwrap(), version);
+        let exact = store.find_exact_name("app:1").await.unwrap().unwrap();
+        assert_eq!(read_version(&store, &exact).await.unwrap(), version);
+        assert!(store.list_unpublished().unwrap().last().unwrap().ends_with(name));
+    }
+}
+
+#[tokio::test]
+async fn a_name_with_a_registry_has_no_other_spelling() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(directory.path()).unwrap();
+    import_version(&store, "localhost/app:1", "1").await;
+    assert_eq!(read_version(&store, "docker.io/library/app:1").await, None);
+    import_version(&store, "app:1", "2").await;
+    assert_eq!(read_version(&store, "localhost/app:1").await.unwrap(), "1");
+}
+
+#[tokio::test]
+async fn removing_a_short_name_does_not_uncover_an_older_import() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(directory.path()).unwrap();
+    import_version(&store, "app:1", "1").await;
+    import_version(&store, "localhost/app:1", "2").await;
+    store.remove("app:1").await.unwrap();
+    assert_eq!(read_version(&store, "app:1").await, None);
+}
