@@ -53,6 +53,7 @@ mod error;
 pub mod forwarding;
 pub mod full_disk;
 pub mod host;
+pub mod host_command;
 mod kernel_release;
 pub mod linux;
 pub mod listener;

@@ -31,8 +31,10 @@ use crate::{
         process::ProcessIdentity,
         rootless,
     },
+    host_command,
     shim::protocol::{
-        CONTAINER, EXEC, HOST, HOST_WITH_DESCRIPTORS, MAX_REQUEST_BYTES, PAUSE, USER_NAMESPACE,
+        CONTAINER, EXEC, HOST, HOST_COMMAND, HOST_WITH_DESCRIPTORS, MAX_REQUEST_BYTES, PAUSE,
+        USER_NAMESPACE,
     },
     sys::{
         self,
@@ -144,6 +146,9 @@ fn accept_requests(socket: OwnedFd, is_host: bool) -> io::Result<()> {
             Ok(ForkResult::Child) => {
                 drop(socket);
                 let mut request = buffer[..count].to_vec();
+                if is_host && request == [HOST_COMMAND] {
+                    run_host_command(report, descriptors)
+                }
                 if is_host && let Some(directory) = descriptors.next() {
                     request
                         .splice(1.., format!("/proc/self/fd/{}", directory.into_raw_fd()).bytes());
@@ -154,6 +159,14 @@ fn accept_requests(socket: OwnedFd, is_host: bool) -> io::Result<()> {
             Err(error) => super::log_line(format_args!("spawner: fork: {error}")),
         }
     }
+}
+
+fn run_host_command(socket: OwnedFd, mut streams: impl Iterator<Item = OwnedFd>) -> ! {
+    let _ = nix::unistd::setsid();
+    signals::restore_defaults();
+    let served = (streams.next().zip(streams.next()))
+        .map(|(stdout, stderr)| host_command::serve(&socket.into(), stdout, stderr));
+    sys::process::exit(if matches!(served, Some(Ok(()))) { 0 } else { 1 })
 }
 
 fn run_shim(request: &[u8], report: OwnedFd, stdin: Option<OwnedFd>) -> ! {

@@ -36,6 +36,9 @@ use crate::{
 const LOG: &str = "spawner.log";
 /// Attempts per request. The spawner is restarted between them.
 const MAX_ATTEMPTS: usize = 3;
+/// From inside the rootless namespaces, no other spawner can be started outside them.
+const OUTSIDE_KILLED: &str =
+    "the spawner of host processes was killed; restart piecework on this node";
 
 /// The host spawner that was started before this process entered the rootless namespaces.
 static OUTSIDE: OnceLock<Mutex<Option<SpawnerProcess>>> = OnceLock::new();
@@ -47,6 +50,15 @@ pub fn start_outside() -> io::Result<()> {
     let process = SpawnerProcess::spawn(command, File::create("/dev/null")?)?;
     OUTSIDE.get_or_init(|| Mutex::new(Some(process)));
     Ok(())
+}
+
+/// Sends a request to the spawner of [`start_outside`]. Returns `false` if there never was one.
+pub fn send_outside(request: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<bool> {
+    let Some(process) = OUTSIDE.get() else { return Ok(false) };
+    match process.lock().as_ref().map(|found| control::send(&found.socket, request, descriptors)) {
+        Some(Ok(())) => Ok(true),
+        _ => Err(io::Error::other(OUTSIDE_KILLED)),
+    }
 }
 
 /// Stops the spawner of [`start_outside`].
@@ -222,9 +234,7 @@ impl Spawner {
 
     fn spawn(&self, is_host: bool) -> Result<SpawnerProcess, Error> {
         if is_host && OUTSIDE.get().is_some() {
-            return Err(Error::Failed(
-                "the spawner of host processes was killed; restart piecework on this node".into(),
-            ));
+            return Err(Error::Failed(OUTSIDE_KILLED.into()));
         }
         let log = OpenOptions::new()
             .create(true)
