@@ -78,7 +78,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("images", &["content", "fs", "proxy", "telemetry", "tls"]),
+    ("images", &["content", "fs", "proxy", "runtime", "telemetry", "tls"]),
     ("snapshot", &["content", "fs"]),
     ("runtime", &["fs", "logs", "streaming"]),
     ("runner", &["content", "fs", "logs", "runtime", "snapshot"]),

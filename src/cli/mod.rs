@@ -8,6 +8,7 @@
 pub mod config;
 pub mod devices;
 pub mod doctor;
+pub mod engine;
 pub mod generate;
 pub mod help;
 pub mod history;

@@ -10,7 +10,8 @@ use piecework_cli::options::parse_duration;
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
 use super::{
-    devices::DeviceOptions, registry::RegistryOptions, store::parse_limit, volume_drivers,
+    devices::DeviceOptions, engine::EngineOptions, registry::RegistryOptions, store::parse_limit,
+    volume_drivers,
 };
 
 /// The container runtime to use.
@@ -27,6 +28,8 @@ pub enum RuntimeChoice {
 pub struct NodeOptions {
     #[command(flatten)]
     pub registries: RegistryOptions,
+    #[command(flatten)]
+    pub engine: EngineOptions,
     /// Start removing unused pulled images when disk usage reaches this percentage.
     #[arg(
         long,

@@ -4,7 +4,10 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Args, ValueEnum, ValueHint};
 
-use super::{JobOptions, devices::DeviceOptions, parse_class_alias, registry::RegistryOptions};
+use super::{
+    JobOptions, devices::DeviceOptions, engine::EngineOptions, parse_class_alias,
+    registry::RegistryOptions,
+};
 
 const EXAMPLES: &str = "\
 KUBECONFIG selects the server. When COMMAND exits, the server is removed with its containers,
@@ -14,6 +17,7 @@ Examples:
   piecework with -- pytest
   piecework with --job-backoff-cap 1s -- go test ./...
   piecework with -- sh -c 'kubectl apply -f pi.yaml && piecework wait job/pi'
+  piecework with --images-from podman -- helm install app ./chart
   piecework with --allow-host-image -- bash
 
 Exit codes: that of COMMAND, 125 the server failed, 126 COMMAND cannot be executed, 127 COMMAND was
@@ -43,6 +47,8 @@ pub struct WithOptions {
     /// repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_class_alias)]
     pub storage_class_alias: Vec<String>,
+    #[command(flatten)]
+    pub engine: EngineOptions,
     #[command(flatten)]
     pub registries: RegistryOptions,
     #[command(flatten)]

@@ -16,7 +16,10 @@ use piecework_batch_api::{
 };
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_fs::private;
-use piecework_history::{Archive, Origin, PageRequest, RecordQuery, Retention, Scope};
+use piecework_history::{
+    Archive, AttemptQuery, Origin, PageRequest, RecordQuery, Retention, Scope,
+};
+use piecework_images::engine::{Engine, EngineImage};
 use piecework_jobs::{
     fields::uses_host,
     requests::decode,
@@ -99,6 +102,14 @@ impl LocalHistory {
             outcome: newest.outcome,
             metadata: record.metadata,
         }))
+    }
+
+    /// Returns the engine from which the first attempts of `job` took an image.
+    pub fn find_engine(&self, job: &LocalJob) -> Option<Engine> {
+        let archive = Archive::open(self.data_dir.join("history"), Retention::default());
+        let entries = archive.list_attempts(&job.metadata.uid, &AttemptQuery::default()).ok()?;
+        let mut images = entries.items.iter().filter_map(|entry| entry.attempt.image.as_deref());
+        images.find_map(EngineImage::parse).map(|image| image.engine)
     }
 
     /// Returns the last submission under the name of `job`, if it came after `job`.

@@ -118,6 +118,13 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
         options.node.allow_host_processes |= !data_dir::is_root();
     }
     let has_team = matches!(command, Command::Server(options) if options.team.is_some());
+    let uses_engine =
+        matches!(command, Command::Server(options) if options.node.engine.images_from.is_some());
+    ensure!(
+        !(has_team && uses_engine),
+        "--images-from cannot be used with --team, because every member could then read your \
+         images; share one with `piecework image import`"
+    );
     ensure!(!has_team || data_dir::is_root(), "--team needs root, to run Jobs as their accounts");
     match command {
         Command::Run(options) => {
@@ -164,7 +171,11 @@ fn locate_rerun(options: &mut RerunOptions) -> anyhow::Result<()> {
         // This fails for a directory that has neither a server nor a history.
         return runtime.block_on(selection.connect_to_history()).map(drop);
     };
-    let is_temporary = match (find_rerun_job(options, &history), &selection) {
+    let job = find_rerun_job(options, &history);
+    // Like other options, this one stays as it was. An older import would run without it.
+    let engine = &mut options.temporary.engine.images_from;
+    *engine = engine.or_else(|| history.find_engine(job.as_ref()?));
+    let is_temporary = match (job, &selection) {
         (Some(LocalJob { run_id: Some(_), .. }), _) => {
             // The Job joins the server's queue, like a submitted one.
             options.selection.changes.is_queued = options.detach;

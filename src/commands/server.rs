@@ -79,6 +79,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         team: options.team,
         token_file: options.token_auth_file,
         registries: options.node.registries.to_config(),
+        images_from: options.node.engine.images_from,
         runtime: options.node.runtime.clone(),
         host_image: options.node.allow_host_image,
         host_processes: options.node.allow_host_processes,

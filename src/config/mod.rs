@@ -15,17 +15,24 @@ mod urls;
 
 use std::{ffi::OsString, io::Write, path::PathBuf};
 
-use clap::{Command, FromArgMatches};
+use anyhow::Context;
+use clap::{Command, FromArgMatches, error::ErrorKind};
 
 pub use self::environment::Environment;
-use self::resolver::Resolver;
+use self::{
+    resolver::Resolver,
+    setting::{Setting, Source},
+};
 use crate::{
     cli::{
-        Arguments, build_ignored_flag_warnings,
+        self, Arguments, build_ignored_flag_warnings,
         config::{LogFormat, find_key, to_variable_name},
     },
     process::logging::format_json_line,
 };
+
+/// The setting that temporary servers share with `piecework server`.
+const ENGINE_KEY: &str = "images-from";
 
 /// An invalid flag, variable or configuration file, or a request for the help or the version.
 #[derive(Debug)]
@@ -59,11 +66,42 @@ pub fn parse(
     let mut resolver = Resolver::new(&command, args, environment);
     let parsed = resolver.parse(command).and_then(|matches| {
         let mut arguments = Arguments::from_arg_matches(&matches)?;
+        apply_engine_setting(&mut arguments.command, environment).map_err(|error| {
+            clap::Error::raw(ErrorKind::ValueValidation, format!("{error:#}\n"))
+        })?;
         arguments.warnings.append(&mut resolver.warnings);
         arguments.warnings.extend(build_ignored_flag_warnings(&matches));
         Ok(arguments)
     });
     parsed.map_err(|error| UsageError { error, format: resolver.find_log_format() })
+}
+
+/// Gives a temporary server the `images-from` of the user's other servers, so that a name means
+/// the same image on all of them.
+fn apply_engine_setting(
+    command: &mut cli::Command,
+    environment: &Environment,
+) -> anyhow::Result<()> {
+    let engine = match command {
+        cli::Command::Run(options) => &mut options.temporary.engine.images_from,
+        cli::Command::Rerun(options) => &mut options.temporary.engine.images_from,
+        cli::Command::With(options) => &mut options.engine.images_from,
+        _ => return Ok(()),
+    };
+    let setting = match environment.get(ENGINE_KEY) {
+        _ if engine.is_some() => None,
+        Some(value) => {
+            Some(Setting { key: ENGINE_KEY.into(), source: Source::Variable(value.into()) })
+        }
+        None => {
+            file::load(None, "server", environment)?.into_iter().find(|each| each.key == ENGINE_KEY)
+        }
+    };
+    if let Some(setting) = setting {
+        let parsed = setting.as_str().unwrap_or_default().parse();
+        *engine = Some(parsed.with_context(|| setting.describe_invalid())?);
+    }
+    Ok(())
 }
 
 /// Returns the data directory that the variables or the file configure for `subcommand`.
@@ -87,12 +125,14 @@ pub fn find_data_dir(
     if let Some(setting) = settings.iter().find(|setting| is_misspelled(&setting.key)) {
         anyhow::bail!("{setting}: unknown key `{}`; did you mean `{KEY}`?", setting.key);
     }
-    settings.iter().find(|setting| setting.key == KEY).map(setting::Setting::to_path).transpose()
+    settings.iter().find(|setting| setting.key == KEY).map(Setting::to_path).transpose()
 }
 
-/// Returns whether `subcommand` has a file with settings, or one that is broken.
+/// Returns whether `subcommand` has a file with settings, or one that is broken. `images-from` does
+/// not count, because it is also for users who start no server themselves.
 pub fn has_file(subcommand: &str, environment: &Environment) -> bool {
-    !file::load(None, subcommand, environment).is_ok_and(|settings| settings.is_empty())
+    let settings = file::load(None, subcommand, environment);
+    !settings.is_ok_and(|settings| settings.iter().all(|setting| setting.key == ENGINE_KEY))
 }
 
 /// Returns the group in root's `server.toml`, if that file is readable and configures a team server.

@@ -18,7 +18,7 @@ use super::{
 use crate::cli::config::LogFormat;
 
 /// The variables that commands without `--config` read, as long flag names.
-const CLIENT_KEYS: [&str; 2] = ["config", "data-dir"];
+const CLIENT_KEYS: [&str; 3] = ["config", "data-dir", "images-from"];
 
 pub(super) struct Resolver<'a> {
     args: Vec<OsString>,

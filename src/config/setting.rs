@@ -70,7 +70,8 @@ impl Setting {
         }
     }
 
-    fn describe_invalid(&self) -> String {
+    /// Returns the start of an error about the value.
+    pub fn describe_invalid(&self) -> String {
         format!("{self}: invalid value for `{}`", self.key)
     }
 

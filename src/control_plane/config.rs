@@ -8,7 +8,7 @@ use std::{
 
 use piecework_agent::{DeviceConfig, EvictionOptions, Housekeeping};
 use piecework_apiserver::{HistoryMode, NodeLossTolerations, STORE_LIMIT_BYTES};
-use piecework_images::registry::RegistryConfig;
+use piecework_images::{engine::Engine, registry::RegistryConfig};
 use piecework_runtime::{
     Rlimit,
     linux::{Lifetime, cni::CniPaths},
@@ -41,6 +41,8 @@ pub struct ControlPlaneConfig {
     pub controllers: Option<piecework_controllers::Options>,
     pub node_name: String,
     pub registries: RegistryConfig,
+    /// The engine whose images come before imports and registries.
+    pub images_from: Option<Engine>,
     /// Image garbage collection and eviction settings.
     pub housekeeping: Housekeeping,
     /// More names and addresses for the server's certificate.
@@ -91,6 +93,7 @@ impl ControlPlaneConfig {
             controllers: Some(controllers),
             node_name: default_node_name(),
             registries: RegistryConfig::default(),
+            images_from: None,
             housekeeping: Housekeeping {
                 // A user is waiting, and no other node can take the Pods.
                 eviction: EvictionOptions {

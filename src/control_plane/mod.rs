@@ -35,6 +35,7 @@ use piecework_client::{
     election::Elector,
 };
 use piecework_controllers::{HostVolumes, certificates::CertificateSigner};
+use piecework_images::engine::EngineUse;
 use piecework_runtime::{ContainerState, ContainerStatus, Runtime};
 use piecework_store::Store;
 use tokio::{
@@ -281,6 +282,10 @@ impl ControlPlane {
             &config.image_dir,
             EmbeddedOptions {
                 registries: config.registries,
+                engines: match config.team {
+                    Some(_) => EngineUse::Never,
+                    None => config.images_from.map_or(EngineUse::Suggest, EngineUse::Take),
+                },
                 host_image: config.host_image,
                 host_processes: config.host_processes,
                 cni: config.cni,

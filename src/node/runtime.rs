@@ -17,7 +17,12 @@ use piecework_api::node_labels::{
     HOST_IMAGE_LABEL, HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL,
 };
 use piecework_client::clock::{Clock, SystemClock};
-use piecework_images::{ImageStore, host::HostImage, registry::RegistryConfig};
+use piecework_images::{
+    ImageStore,
+    engine::{self, EngineUse},
+    host::HostImage,
+    registry::RegistryConfig,
+};
 use piecework_runtime::{
     Rlimit, Runtime,
     cri::CriRuntime,
@@ -36,6 +41,7 @@ const AGENT_OOM_SCORE: i32 = -999;
 /// The settings that only the embedded runtime has.
 pub struct EmbeddedOptions {
     pub registries: RegistryConfig,
+    pub engines: EngineUse,
     /// Lets Pods use the host's root filesystem as an image.
     pub host_image: bool,
     /// Lets Pods run host processes even if the agent is root.
@@ -70,8 +76,15 @@ impl NodeRuntime {
         image_dir: &Path,
         options: EmbeddedOptions,
     ) -> anyhow::Result<Self> {
-        let EmbeddedOptions { registries, host_image, host_processes, cni, rlimits, lifetime } =
-            options;
+        let EmbeddedOptions {
+            registries,
+            engines,
+            host_image,
+            host_processes,
+            cni,
+            rlimits,
+            lifetime,
+        } = options;
         lower_oom_score();
         let root = state_dir.join("runtime");
         match choice {
@@ -82,6 +95,10 @@ impl NodeRuntime {
             RuntimeChoice::Cri(_) if host_processes => bail!(
                 "--allow-host-processes requires the embedded runtime and cannot be used with \
                  --runtime cri=..."
+            ),
+            RuntimeChoice::Cri(_) if matches!(engines, EngineUse::Take(_)) => bail!(
+                "--images-from requires the embedded runtime; \
+                 with --runtime cri=..., load the images into that runtime"
             ),
             RuntimeChoice::Cri(_) if cni.is_some() => {
                 bail!(
@@ -132,6 +149,7 @@ impl NodeRuntime {
                 let mut images = ImageStore::open(image_dir)?
                     .with_registries(registries)
                     .with_host_processes(host_processes);
+                images.engines = engines;
                 let mount_point = data_dir::host_image_path(state_dir);
                 // Remove a mount left by an earlier process, since the host image may no longer be
                 // allowed.
@@ -172,6 +190,14 @@ impl NodeRuntime {
         let mut labels = build_node_labels(self.host_image.is_some(), self.host_processes);
         let limits = self.embedded.as_ref().map(|runtime| runtime.list_unenforced_limits());
         labels.insert(UNENFORCED_LIMITS_LABEL.into(), limits.unwrap_or_default().join("."));
+        let engine = match &self.images {
+            Images::Store(ImageStore { engines: EngineUse::Take(engine), .. }) => {
+                engine.to_string()
+            }
+            // An empty value replaces that of an earlier start.
+            _ => String::new(),
+        };
+        labels.insert(engine::NODE_LABEL.into(), engine);
         labels
     }
 

@@ -33,11 +33,18 @@ pub(super) const ARGUMENTS: [&str; 5] =
 const CONTROL_LOCK: &str = "personal-control.lock";
 const CONFIG_VARIABLE: &str = "PIECEWORK_CONFIG";
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// The variables that describe the account and its network, in any case. The others belong to the
-/// project of whichever command starts the server.
-const INHERITED_VARIABLES: [&str; 14] = [
+/// The variables that describe the account, its network and its container engine, in any case. The
+/// others belong to the project of whichever command starts the server.
+const INHERITED_VARIABLES: [&str; 22] = [
     "ALL_PROXY",
+    "CONTAINERS_CONF",
+    "CONTAINERS_STORAGE_CONF",
+    "CONTAINER_HOST",
+    "DOCKER_CERT_PATH",
     "DOCKER_CONFIG",
+    "DOCKER_CONTEXT",
+    "DOCKER_HOST",
+    "DOCKER_TLS_VERIFY",
     "HOME",
     "HTTPS_PROXY",
     "HTTP_PROXY",
@@ -49,6 +56,7 @@ const INHERITED_VARIABLES: [&str; 14] = [
     "SSL_CERT_FILE",
     "USER",
     "XDG_CONFIG_HOME",
+    "XDG_DATA_HOME",
     "XDG_RUNTIME_DIR",
 ];
 

@@ -403,7 +403,9 @@ async fn preview_resume(
     };
     let image_dir = directory.map(|path| path.join("images"));
     let namespace = target.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
-    let request = SubmitRequest { namespace, image_dir, detach: true, ..request.submit.clone() };
+    let images_from = temporary.and_then(|options| options.engine.images_from);
+    let request =
+        SubmitRequest { namespace, image_dir, images_from, detach: true, ..request.submit.clone() };
     let client = ApiClient::new(client, Terminal::standard());
     Ok(workload.resume(&client, &request, |_| {}).await?)
 }
@@ -475,6 +477,7 @@ async fn run_on_temporary_server(
         content: ContentConfig::new(&base, HistoryMode::Temporary),
         run_agent: true,
         registries: options.registries.to_config(),
+        images_from: options.engine.images_from,
         host_image: options.allow_host_image,
         host_processes: options.allow_host_processes,
         lifetime: Lifetime::Temporary { shares_stdin, is_host_only },

@@ -16,8 +16,8 @@ use piecework_cli::{
 use piecework_manifests::error::RunError;
 
 use crate::cli::{
-    JobOptions, devices::DeviceOptions, history::HistoryFlags, list_given_flags,
-    registry::RegistryOptions, ui::DashboardOptions,
+    JobOptions, devices::DeviceOptions, engine::EngineOptions, history::HistoryFlags,
+    list_given_flags, registry::RegistryOptions, ui::DashboardOptions,
 };
 
 const PLACEHOLDERS: &str = "\
@@ -29,7 +29,8 @@ Without a placeholder, values are appended, except for --array alone. Try --dry-
 
 const SETTINGS: &str = "\
 The flags of `piecework server` for registries, devices and the history, such as --no-history, also
-work here. Their variables and server.toml do not. The guide's page \"Configuration\" lists them.";
+work here. Their variables and server.toml do not, except for --images-from. The guide's page
+\"Configuration\" lists them.";
 
 const RUN_EXAMPLES: &str = "\
 Examples:
@@ -39,6 +40,7 @@ Examples:
   piecework run --image sim:1 --array 0-999 --retries 2 -- sim --seed {}
   piecework run --name sums --resume --host --each-line files.txt -- sha256sum {}
   piecework run job.yaml secrets.yaml
+  piecework run --images-from podman k8s/
   piecework run --check k8s/
   piecework run --adapt --volume data=./data train.yaml
 
@@ -224,6 +226,8 @@ pub struct TemporaryServerOptions {
     #[command(flatten)]
     pub devices: DeviceOptions,
     #[command(flatten)]
+    pub engine: EngineOptions,
+    #[command(flatten)]
     pub registries: RegistryOptions,
     #[command(flatten)]
     pub jobs: JobOptions,
@@ -243,8 +247,9 @@ impl TemporaryServerOptions {
     fn hide_from_help() -> impl Fn(Arg) -> Arg {
         let settings = Self::build_command();
         move |flag| match settings.get_arguments().any(|each| each.get_id() == flag.get_id()) {
-            true => flag.hide(true),
-            false => flag,
+            // Unlike the others, `--images-from` is for everyday work.
+            true if flag.get_id() != "images_from" => flag.hide(true),
+            _ => flag,
         }
     }
 

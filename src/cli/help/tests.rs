@@ -93,7 +93,8 @@ fn settings_of_the_temporary_server_are_on_the_configuration_page_instead_of_in_
     for setting in TemporaryServerOptions::build_command().get_arguments() {
         let long = setting.get_long();
         assert!(page.contains(&format!("`--{}`", long.unwrap())), "{long:?}");
-        for (name, is_hidden) in [("run", true), ("rerun", true), ("server", false)] {
+        let is_rare = long != Some("images-from");
+        for (name, is_hidden) in [("run", is_rare), ("rerun", is_rare), ("server", false)] {
             let mut flags = root.find_subcommand(name).unwrap().get_arguments();
             let flag = flags.find(|flag| flag.get_long() == long).unwrap();
             assert_eq!(flag.is_hide_set(), is_hidden, "{name} {flag}");

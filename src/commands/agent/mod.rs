@@ -24,6 +24,7 @@ use piecework_agent::{
 use piecework_api::{bootstrap_token::Token, cluster_ip, node_labels::TEMPORARY_LABEL};
 use piecework_apiserver::{HistoryMode, pki::Pki};
 use piecework_client::clock::{Clock, SystemClock};
+use piecework_images::engine::EngineUse;
 use piecework_jobs::notice_need::Need;
 use piecework_join::{Membership, Trust, connection::Server};
 use piecework_runtime::linux::Lifetime;
@@ -99,6 +100,7 @@ async fn run(
         &base.join("images"),
         EmbeddedOptions {
             registries: node_flags.registries.to_config(),
+            engines: node_flags.engine.images_from.map_or(EngineUse::Never, EngineUse::Take),
             host_image: node_flags.allow_host_image,
             host_processes: node_flags.allow_host_processes,
             cni: node_flags.cni_paths(),

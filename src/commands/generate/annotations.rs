@@ -320,6 +320,7 @@ const LABELS: Section = Section {
             "Node: the host user that root in a container acts as; 0 unless the agent is \
              rootless.",
         ),
+        (piecework_images::engine::NODE_LABEL, "Node: its `--images-from`, or empty."),
         (items::INPUTS_LABEL, "ConfigMap: the name of the inputs that it is a part of."),
         (piecework_batch_api::history::PARENT_JOB_LABEL, "Pod: the Job whose Pod owns it."),
         (piecework_batch_api::history::PARENT_JOB_UID_LABEL, "Pod: the UID of that Job."),

@@ -87,6 +87,7 @@ fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlP
         history: Some(HistoryConfig::new(directory, HistoryMode::Server)),
         run_agent: true,
         registries: options.registries.to_config(),
+        images_from: options.engine.images_from,
         host_image: options.allow_host_image,
         host_processes: options.allow_host_processes
             || piecework_runtime::linux::rootless_session::read_host_uid() != 0,

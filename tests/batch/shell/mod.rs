@@ -17,6 +17,7 @@ mod messages;
 mod node_faults;
 mod notices;
 mod personal;
+mod podman;
 mod process_tree;
 mod project;
 mod reruns;

@@ -3,18 +3,26 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::FutureExt;
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use kube::ResourceExt;
 use piecework_batch_api::{
     history::{Attempt, ContainerRole},
     image_pin::{IMAGE_ANNOTATION, ImagePin},
     items::ItemIndexes,
 };
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::cluster_path,
+    untyped::{ApiClient, Failure, append_query},
+};
 use piecework_content::api::SHARED_NAMESPACE;
 use piecework_explain::text::{neutralize, shorten};
 use piecework_images::{
-    Error, ImageStore, host::is_reserved, reference::Reference, resolve_digest, server::ServerImage,
+    Error, ImageStore,
+    engine::{Engine, EngineImage, NODE_LABEL},
+    host::is_reserved,
+    reference::Reference,
+    resolve_digest,
+    server::ServerImage,
 };
 
 use crate::{
@@ -22,6 +30,7 @@ use crate::{
         find_annotation, main_container, main_container_mut, remove_annotations, set_annotation,
     },
     fields::{is_command_job, is_single_command},
+    requests::list_typed,
     submit::request::SubmitRequest,
 };
 
@@ -39,9 +48,20 @@ fn find_pin(job: &Job) -> Option<&str> {
     ImagePin::find(find_annotation(job, IMAGE_ANNOTATION), find_reference(job)?)
 }
 
-/// Pins an unpinned Job to the server's current import. Nodes pin all other images.
+/// Pins an unpinned Job to the server's current import. Nodes pin all other images, and also an
+/// import if their engine might have the name.
 pub(crate) async fn pin_import(client: &ApiClient, job: &mut Job) -> Result<(), Failure> {
-    let (Some(reference), None) = (find_reference(job), find_pin(job)) else { return Ok(()) };
+    if let Some(pin) = build_import_pin(client, job).await?
+        && let Ok(None) = find_engine(client).await
+    {
+        set_annotation(job, IMAGE_ANNOTATION, pin);
+    }
+    Ok(())
+}
+
+/// Returns the pin to the server's current import, if the Job has none yet.
+async fn build_import_pin(client: &ApiClient, job: &Job) -> Result<Option<String>, Failure> {
+    let (Some(reference), None) = (find_reference(job), find_pin(job)) else { return Ok(None) };
     let namespace = job.metadata.namespace.as_deref().unwrap_or(client.default_namespace());
     let image = match ServerImage::resolve(&client.kube_client(), namespace, reference).await {
         // The first node does the lookup for a user who may create Jobs but not read tags.
@@ -50,11 +70,15 @@ pub(crate) async fn pin_import(client: &ApiClient, job: &mut Job) -> Result<(), 
             Failure::usage(format!("cannot look up image {reference}: {error}"))
         })?,
     };
-    if let Some(image) = image {
-        let pin = ImagePin { reference, exact: &image.to_string() }.to_string();
-        set_annotation(job, IMAGE_ANNOTATION, pin);
-    }
-    Ok(())
+    Ok(image.map(|image| ImagePin { reference, exact: &image.to_string() }.to_string()))
+}
+
+/// Returns the engine from which a node of the server takes images.
+async fn find_engine(client: &ApiClient) -> Result<Option<Engine>, Failure> {
+    let selector = format!("{NODE_LABEL},{NODE_LABEL}!=");
+    let path = append_query(&cluster_path::<Node>(), &[("labelSelector", &selector)]);
+    let nodes = list_typed::<Node>(client, &path).await?;
+    Ok(nodes.iter().find_map(|node| node.labels().get(NODE_LABEL)?.parse().ok()))
 }
 
 /// Returns the `--image` if each node decides by itself what it means.
@@ -137,7 +161,8 @@ fn strip_repository(exact: &str) -> &str {
 pub(crate) struct CurrentImage(Vec<String>);
 
 impl CurrentImage {
-    /// Asks the server or the registry, and the node if that is on this machine.
+    /// Asks the server or the registry, and the node if that is on this machine. If the node takes
+    /// images from an engine, that of this machine comes first.
     pub async fn find(
         client: &ApiClient,
         request: &SubmitRequest,
@@ -145,9 +170,12 @@ impl CurrentImage {
     ) -> Result<Self, Failure> {
         let mut job = job.clone();
         job.metadata.namespace = Some(request.namespace.clone());
-        match client.is_piecework().await? {
-            true => pin_import(client, &mut job).await?,
-            false => pin_registry_tag(&client.silence(), &mut job).await,
+        if !client.is_piecework().await? {
+            pin_registry_tag(&client.silence(), &mut job).await;
+        } else if let Some(image) = find_in_engine(client, request, &job).await? {
+            return Ok(Self(vec![image.id]));
+        } else if let Some(pin) = build_import_pin(client, &job).await? {
+            set_annotation(&mut job, IMAGE_ANNOTATION, pin);
         }
         let exact = find_exact(&job);
         let mut digests = Vec::from_iter(exact.map(|exact| strip_repository(exact).to_owned()));
@@ -169,7 +197,9 @@ impl CurrentImage {
     pub fn compare(&mut self, earlier: &Job, job: &mut Job) -> Option<(String, String)> {
         let (old, new) = (find_reference(earlier)?, find_reference(job)?.to_owned());
         let before = find_exact(earlier).unwrap_or(old);
-        if self.0.is_empty() && old.split('@').next() == Some(&new) {
+        // An image that came from an engine is likely to have been rebuilt.
+        let is_built_here = EngineImage::parse(before).is_some();
+        if self.0.is_empty() && !is_built_here && old.split('@').next() == Some(&new) {
             main_container_mut(job).image = Some(old.into());
             if let Some(exact) = find_pin(earlier) {
                 set_annotation(
@@ -185,6 +215,18 @@ impl CurrentImage {
             (format!("the image {new} has changed"), format!("{before} {:?}", self.0.last()))
         })
     }
+}
+
+async fn find_in_engine(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    job: &Job,
+) -> Result<Option<EngineImage>, Failure> {
+    let Some(reference) = find_reference(job) else { return Ok(None) };
+    // Not every user may list nodes.
+    let engine = request.images_from.or(find_engine(client).await.ok().flatten());
+    let Some(engine) = engine else { return Ok(None) };
+    engine.find(reference).await.map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Gives a rerun the current version of `image`, if set, and reports which version it runs.

@@ -1,8 +1,9 @@
 //! The crate's error type.
 
 use crate::{
+    engine::Engine,
     host,
-    problem::{HOST_IMAGE_FLAG, HOST_PROCESS_FLAG, NOT_SERVED},
+    problem::{ENGINE_FLAG, HOST_IMAGE_FLAG, HOST_PROCESS_FLAG, NOT_SERVED},
 };
 
 /// A failed image operation.
@@ -23,6 +24,9 @@ pub enum Error {
     /// An image that was imported into the server is gone, or not for this Pod or node.
     #[error("{reference} {NOT_SERVED}: {reason}")]
     NotServed { reference: String, reason: &'static str },
+    /// Docker or Podman failed, or is needed but may not be used.
+    #[error("{ENGINE_FLAG} {engine}: {message}")]
+    Engine { engine: Engine, message: String },
     /// The host image was requested but is not enabled.
     #[error("the image {name} exposes the host's root filesystem and is disabled; \
          enable it with {HOST_IMAGE_FLAG}", name = host::NAME)]
@@ -66,6 +70,7 @@ impl Error {
             Self::NotServed { reference, reason } => {
                 Self::NotServed { reference: reference.clone(), reason }
             }
+            Self::Engine { engine, message } => engine.fail(message.clone()),
             Self::HostImage => Self::HostImage,
             Self::HostProcess => Self::HostProcess,
             Self::Invalid(message) => Self::Invalid(message.clone()),

@@ -9,6 +9,7 @@
 //! - `store`: blobs, the reference index, import, pull and garbage collection.
 //! - [`registry`]: the registry client, its configuration and credentials.
 //! - [`server`]: the images in a server's content store.
+//! - [`engine`]: the images of Docker and Podman.
 //! - `layers`: decompression and confined unpacking of archives.
 //! - `oci`: references, digests, manifests and configurations.
 //! - [`host`]: the host's root filesystem as an image.
@@ -31,6 +32,7 @@
 //! # }
 //! ```
 
+pub mod engine;
 mod error;
 pub mod host;
 mod image;

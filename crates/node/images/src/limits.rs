@@ -37,6 +37,10 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after which a credential helper is killed and the pull continues without it.
 pub const CREDENTIAL_HELPER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for Docker or Podman to say whether it has an image. A build can hold Podman's lock.
+pub const ENGINE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same, if the answer only adds advice to another error.
+pub const ENGINE_HINT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retries of a manifest request that an overloaded registry has rejected.
 pub const MANIFEST_RETRIES: u32 = 4;
 /// Delay before each retry of a manifest request.

@@ -3,13 +3,15 @@
 pub(crate) const NOT_FOUND: &str = "not found in the registry";
 pub(crate) const NOT_SERVED: &str = "cannot be fetched from the server";
 pub(crate) const DENIED: &str = "access is denied";
+pub(crate) const ENGINE_FLAG: &str = "--images-from";
 pub(crate) const HOST_IMAGE_FLAG: &str = "--allow-host-image";
 pub(crate) const HOST_PROCESS_FLAG: &str = "--allow-host-processes";
 
 /// Why a container waits for its image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageProblem {
-    /// The image does not exist, has an invalid name, or is not allowed on the node.
+    /// The image does not exist, has an invalid name, is not allowed on the node, or depends on
+    /// Docker or Podman.
     Unavailable,
     /// The registry needs other credentials.
     Denied,
@@ -29,6 +31,7 @@ impl ImageProblem {
             "InvalidImageName",
             NOT_FOUND,
             NOT_SERVED,
+            ENGINE_FLAG,
             HOST_IMAGE_FLAG,
             HOST_PROCESS_FLAG,
         ];
@@ -61,7 +64,7 @@ mod tests {
     use reqwest::StatusCode;
 
     use super::ImageProblem::{self, *};
-    use crate::{Error, registry::error::RegistryError};
+    use crate::{Error, engine::Engine, registry::error::RegistryError};
 
     #[test]
     fn classifies_own_and_upstream_errors() {
@@ -73,6 +76,7 @@ mod tests {
             (explain(StatusCode::UNAUTHORIZED), Denied),
             (explain(StatusCode::BAD_GATEWAY), Transient),
             (Error::NotServed { reference: "a".into(), reason: "b" }.to_string(), Unavailable),
+            (Engine::Docker.fail("permission denied".into()).to_string(), Unavailable),
             (Error::HostImage.to_string(), Unavailable),
             (Error::HostProcess.to_string(), Unavailable),
             ("pull access denied, repository does not exist".into(), PossiblyDenied),

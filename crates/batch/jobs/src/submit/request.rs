@@ -5,6 +5,8 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use piecework_images::engine::Engine;
+
 use crate::caller::Caller;
 
 /// How messages name a server.
@@ -38,6 +40,8 @@ pub struct SubmitRequest {
     pub warning_file: Option<PathBuf>,
     /// The image store of the server's node, if that is on this machine.
     pub image_dir: Option<PathBuf>,
+    /// The `--images-from` of a temporary server that a dry run does not start.
+    pub images_from: Option<Engine>,
     /// Set if nothing follows the Jobs after their creation.
     pub detach: bool,
     /// Unset in the dashboard and for another user's Job, which this environment must not reach.

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use permits::Permits;
 use piecework_api::node_labels::TEMPORARY_LABEL;
 use piecework_client::{clock::Clock, informer::Cache, recorder::Recorder};
-use piecework_images::server::ServerImage;
+use piecework_images::{engine::EngineImage, server::ServerImage};
 use piecework_runtime::{Runtime, account::PodAccount};
 use root_ca::RootCaCache;
 use server_latency::ServerLatency;
@@ -67,6 +67,7 @@ pub struct Context {
     pub network: Network,
     pub config_maps: SharedReads<Option<Arc<ConfigMap>>>,
     pub image_tags: SharedReads<Option<ServerImage>>,
+    pub engine_images: SharedReads<Option<EngineImage>>,
     pub root_ca: RootCaCache,
     pub host_paths: HostPathChecker,
     /// The name service's last answers, by `NAME:UID`.
@@ -149,6 +150,7 @@ impl Context {
             network,
             config_maps: SharedReads::default(),
             image_tags: SharedReads::default(),
+            engine_images: SharedReads::default(),
             root_ca: RootCaCache::default(),
             host_paths: HostPathChecker::default(),
             accounts: parking_lot::Mutex::default(),

@@ -10,12 +10,18 @@ use std::{collections::BTreeSet, fs};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 use piecework_images::{
-    Error, Image, host,
+    Error, Image,
+    engine::{EngineImage, EngineUse},
+    host,
     server::{SHARED_NAMESPACE, ServerImage},
 };
 
-use super::selection::PodImages;
-use crate::{context::Context, host::paths::Paths, pod::spec::find_annotation};
+use super::{Images, selection::PodImages};
+use crate::{
+    context::Context,
+    host::paths::Paths,
+    pod::spec::{belongs_to_member, find_annotation},
+};
 
 /// Marks an image that was pulled without Secrets. A UID has no dot.
 const PUBLIC: &str = "all.namespaces";
@@ -45,6 +51,14 @@ pub async fn find(
     let is_usable = !needs_pull
         || may_use(&context.paths, images.fetch_namespace_uid(context, pod).await?, &image.id);
     Ok(is_usable.then_some(image))
+}
+
+/// Returns what the Pod may do with Docker and Podman. Their images belong to the node's owner.
+pub fn find_engine_use(context: &Context, pod: &Pod) -> EngineUse {
+    match &context.images {
+        Images::Store(store) if !belongs_to_member(pod) => store.engines,
+        _ => EngineUse::Never,
+    }
 }
 
 /// Returns the IDs of the images whose blobs a member's pull can skip, or `None` for other Pods.
@@ -107,6 +121,8 @@ fn choose_audience(pod: &Pod, reference: &str) -> Option<Audience> {
     let secrets = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref());
     match (ServerImage::parse(reference), secrets.unwrap_or_default()) {
         (Some(image), _) => (image.namespace != SHARED_NAMESPACE).then_some(Audience::Namespace),
+        // Without a record, no member can use it.
+        (None, _) if EngineImage::parse(reference).is_some() => None,
         (None, []) => Some(Audience::Everyone),
         (None, _) => find_annotation(pod, ACCOUNT_ANNOTATION).map(|_| Audience::Namespace),
     }
@@ -134,5 +150,11 @@ mod tests {
             let pod: Pod = serde_json::from_value(pod).unwrap();
             assert_eq!(choose_audience(&pod, reference), Some(expected));
         }
+    }
+
+    #[test]
+    fn a_copy_from_an_engine_is_not_shared_with_members() {
+        let copy = format!("piecework.dev/podman@sha256:{}", "0".repeat(64));
+        assert_eq!(choose_audience(&Pod::default(), &copy), None);
     }
 }

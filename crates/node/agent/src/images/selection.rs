@@ -1,5 +1,5 @@
-//! Decides which version of an image a Pod runs: its Job's pin, else the server's tag, else what
-//! the name means on this node.
+//! Decides which version of an image a Pod runs: its Job's pin, else the image of Docker or Podman,
+//! else the server's tag, else what the name means on this node.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +11,9 @@ use piecework_batch_api::{
 };
 use piecework_client::{Api, path::escape};
 use piecework_images::{
-    Error, host,
+    Error,
+    engine::EngineUse,
+    host,
     server::{ServerImage, is_kubernetes},
 };
 use tokio::sync::OnceCell;
@@ -74,7 +76,8 @@ pub struct SelectedImage {
 ///
 /// # Errors
 ///
-/// Fails if the server does not answer, or if the Pod or this node cannot use its image.
+/// Fails if the server or the engine does not answer, or if the Pod or this node cannot use its
+/// image.
 pub async fn select(
     context: &Context,
     pod: &Pod,
@@ -88,7 +91,10 @@ pub async fn select(
     if let Some(previous) = images.get(reference) {
         let current =
             tokio::time::timeout(RESTART_TIMEOUT, query(context, pod, images, reference)).await;
-        return Ok(current.ok().and_then(Result::ok).unwrap_or_else(|| keep(previous)));
+        return match current {
+            Ok(result @ (Ok(_) | Err(Error::Engine { .. }))) => result,
+            _ => Ok(keep(previous)),
+        };
     }
     let started = tokio::time::Instant::now();
     loop {
@@ -114,11 +120,7 @@ async fn query(
         exact = propose(context, pod, reference, None).await?;
     }
     if exact.is_none() {
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let lookup = ServerImage::resolve(&context.client, namespace, reference);
-        let _timer = context.server_latency.time_request();
-        let tagged = context.image_tags.get(&format!("{namespace}/{reference}"), lookup).await?;
-        exact = tagged.map(|image| image.to_string());
+        exact = find_current(context, pod, reference).await?;
         if exact.is_some() && is_command {
             exact = propose(context, pod, reference, exact.clone()).await?.or(exact);
         }
@@ -129,6 +131,24 @@ async fn query(
         }
         None => SelectedImage { name: reference.to_owned(), needs_pin: is_command },
     })
+}
+
+/// Returns the exact name of the version that the node's engine has, or else the server.
+async fn find_current(
+    context: &Context,
+    pod: &Pod,
+    reference: &str,
+) -> Result<Option<String>, Error> {
+    if let EngineUse::Take(engine) = access::find_engine_use(context, pod)
+        && let Some(image) = context.engine_images.get(reference, engine.find(reference)).await?
+    {
+        return Ok(Some(image.to_string()));
+    }
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let lookup = ServerImage::resolve(&context.client, namespace, reference);
+    let _timer = context.server_latency.time_request();
+    let tagged = context.image_tags.get(&format!("{namespace}/{reference}"), lookup).await?;
+    Ok(tagged.map(|image| image.to_string()))
 }
 
 /// Pins the Pod's Job to this node's version of `reference`, unless another node came first.

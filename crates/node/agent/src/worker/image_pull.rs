@@ -1,7 +1,7 @@
 //! Makes a container's image available according to its pull policy.
 //!
-//! The policy concerns registries only. An imported image is fetched from the server even with
-//! Never, and no registry is asked about it even with Always.
+//! The policy concerns registries only. An image from the server, Docker or Podman is fetched even
+//! with Never, and no registry is asked about it even with Always.
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
@@ -11,6 +11,7 @@ use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 use piecework_client::{Api, path::find};
 use piecework_images::{
     Error, Image, PullSource,
+    engine::{Engine, EngineImage, EngineUse},
     registry::Keyring,
     server::{SHARED_NAMESPACE, ServerImage},
 };
@@ -111,6 +112,7 @@ async fn find_or_pull(
         at: context.clock.now(),
     };
     let is_imported = ServerImage::parse(selected).is_some()
+        || EngineImage::parse(selected).is_some()
         || (selected != reference && selected.starts_with("sha256:"));
     let policy = container.image_pull_policy.as_deref().filter(|_| !is_imported);
     let always = policy == Some("Always");
@@ -148,6 +150,7 @@ async fn find_or_pull(
     if policy == Some("Never") && !piecework_images::host::is_reserved(&reference) {
         let message =
             format!("Container image {reference:?} is not present with pull policy of Never");
+        let message = suggest_engine(context, pod, selected, message).await;
         events::publish_warning(
             context,
             pod,
@@ -185,7 +188,7 @@ async fn find_or_pull(
             report_invalid_name(context, pod, container, &reference, &detail)
         }
         Err(error) => {
-            let message = error.to_string();
+            let message = suggest_engine(context, pod, selected, error.to_string()).await;
             events::publish_warning(
                 context,
                 pod,
@@ -219,6 +222,15 @@ async fn find_or_pull(
     }
 }
 
+/// Puts advice in front of `message` if Docker or Podman has the image that could not be pulled.
+async fn suggest_engine(context: &Context, pod: &Pod, reference: &str, message: String) -> String {
+    let advice = match access::find_engine_use(context, pod) {
+        EngineUse::Never => None,
+        _ => Engine::suggest(reference).await,
+    };
+    advice.map(|advice| format!("{advice}. ")).unwrap_or_default() + &message
+}
+
 async fn pull(
     context: &Context,
     pod: &Pod,
@@ -241,9 +253,10 @@ async fn pull(
     if !always && let Some(image) = access::find(context, pod, images, reference).await? {
         return Ok(image);
     }
-    let source = match ServerImage::parse(reference) {
-        Some(imported) => imported.to_source(&context.client),
-        None => {
+    let source = match (ServerImage::parse(reference), EngineImage::parse(reference)) {
+        (Some(imported), _) => imported.to_source(&context.client),
+        (_, Some(image)) => image.into_source(access::find_engine_use(context, pod))?,
+        (None, None) => {
             let usable_images = access::list_usable(context, pod, images).await?;
             PullSource::Registry { keyring: load_keyring(context, pod).await, usable_images }
         }

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     Error,
+    engine::EngineImage,
     host::is_reserved,
     layers::confined_dir::{ConfinedDir, build_path_error},
     limits::{self, UnpackLimits},
@@ -72,7 +73,7 @@ pub fn import<T>(
     // An archive must not be able to replace what a node has fetched for some namespace.
     let checked = |guard: &AddGuard, manifest: &str, digest: &str, names: &[String]| match names
         .iter()
-        .find(|name| is_reserved(name) || ServerImage::parse(name).is_some())
+        .find(|name| is_internal_name(name))
     {
         Some(name) => Err(Error::Invalid(format!(
             "the image name {name} is reserved; choose another with --name"
@@ -89,6 +90,10 @@ pub fn import<T>(
     let archive_limits = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
     archive.extract(spool.path(), archive_limits)?;
     import_directory(spool.path())
+}
+
+fn is_internal_name(name: &str) -> bool {
+    is_reserved(name) || ServerImage::parse(name).is_some() || EngineImage::parse(name).is_some()
 }
 
 fn describe_source(path: &Path) -> String {

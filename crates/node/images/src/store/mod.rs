@@ -29,6 +29,7 @@ use pull::PullSource;
 
 use crate::{
     Error, Image,
+    engine::EngineUse,
     host::{self, HostImage},
     limits,
     oci::{
@@ -69,6 +70,8 @@ impl std::fmt::Debug for Pulls {
 pub struct ImageStore {
     /// The absolute path of the store directory.
     pub root: PathBuf,
+    /// What the node that uses this store does with Docker and Podman.
+    pub engines: EngineUse,
     pub(crate) content: ContentStore,
     unpack_limits: limits::UnpackLimits,
     pulls: Pulls,
@@ -102,6 +105,7 @@ impl ImageStore {
         let content = ContentStore::open(&root, unpack_limits)?;
         Ok(Self {
             root,
+            engines: EngineUse::Never,
             content,
             unpack_limits,
             pulls: Pulls::default(),
@@ -348,7 +352,7 @@ impl ImageStore {
             PullSource::Registry { keyring, usable_images } => {
                 format!("{reference} {} {usable_images:?}", keyring.fingerprint())
             }
-            PullSource::Server(..) => reference.to_string(),
+            PullSource::Server(..) | PullSource::Engine(_) => reference.to_string(),
         };
         let shared: SharedPull = {
             let mut pulls = self.pulls.0.lock();

@@ -1,5 +1,5 @@
-//! Pulls an image from a registry or the server into the store, verifying the digest of everything
-//! it downloads.
+//! Pulls an image from a registry, the server or an engine into the store, verifying the digest of
+//! everything it downloads.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,9 +9,14 @@ use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
-use super::content::{AddGuard, ContentStore};
+use super::{
+    content::{AddGuard, ContentStore},
+    import::{Naming, import},
+};
 use crate::{
-    Error, Image, limits,
+    Error, Image,
+    engine::EngineImage,
+    limits::{self, UnpackLimits},
     oci::{
         digest::{self, Hasher},
         document::{
@@ -44,6 +49,8 @@ pub enum PullSource {
     },
     /// The blobs of a namespace on the server, and the image's root among them.
     Server(Arc<dyn BlobStore>, Digest),
+    /// The store of Docker or Podman.
+    Engine(EngineImage),
 }
 
 /// Pulls `reference`. Blobs that the store already has are not fetched again.
@@ -57,6 +64,7 @@ pub async fn pull(
         PullSource::Registry { keyring, usable_images } => {
             pull_from_registry(content, reference, keyring, usable_images.as_ref(), config).await
         }
+        PullSource::Engine(image) => pull_from_engine(content, image).await,
         PullSource::Server(blobs, root) => {
             match pull_from_server(content, reference, &**blobs, root).await {
                 Err(Error::Server(ContentError::NotFound(_))) => Err(Error::NotServed {
@@ -82,6 +90,26 @@ pub async fn resolve_digest(reference: &Reference) -> Result<String, Error> {
     let endpoints = Failover::new(reference, &keyring, endpoints);
     let puller = ImagePuller { endpoints, reference, usable_blobs: None };
     puller.resolve().await
+}
+
+async fn pull_from_engine(content: &ContentStore, image: &EngineImage) -> Result<Image, Error> {
+    // Without the lock, another process would remove the archive as a leftover.
+    let _guard = lock(content).await?;
+    let archive = content.create_temporary_file()?;
+    image.save(archive.as_file()).await?;
+    let content = content.clone();
+    let image = image.clone();
+    run_blocking(move || {
+        let commit = |guard: &AddGuard, manifest: &str, _: &str, _: &[String]| {
+            content.commit_image(guard, manifest, &image.id, &[image.to_string()], true)
+        };
+        // An archive that was saved by ID has no name, and `commit` does not use this one.
+        let naming = Naming::Reference("unnamed".into());
+        let mut images =
+            import(&content, archive.path(), &naming, UnpackLimits::default(), &commit)?;
+        images.pop().ok_or_else(|| Error::NotFound(image.to_string()))
+    })
+    .await
 }
 
 async fn pull_from_server(

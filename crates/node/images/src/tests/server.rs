@@ -137,7 +137,9 @@ async fn an_import_cannot_take_the_name_of_a_fetched_image() {
     let store = ImageStore::open(&directory.path().join("store")).unwrap();
     let layout = directory.path().join("layout");
     let manifest = write_layout(&layout, None, &[layer(&[file("a", "")])], Compression::Plain);
-    let name = format!("piecework.dev/imported/a@{manifest}");
-    let error = store.import(&layout, Some(&name)).await.unwrap_err();
-    assert!(error.to_string().contains("is reserved"), "{error}");
+    for repository in ["piecework.dev/imported/a", "piecework.dev/podman"] {
+        let name = format!("{repository}@{manifest}");
+        let error = store.import(&layout, Some(&name)).await.unwrap_err();
+        assert!(error.to_string().contains("is reserved"), "{error}");
+    }
 }
