@@ -48,7 +48,7 @@ test("shows the server's errors next to a manifest", async ({ page, open, server
   await expect(heading(page, "typed")).toBeVisible();
 });
 
-test("suspends, resumes, scales, cancels and deletes", async ({
+test("suspends, resumes, scales, cancels and deletes @smoke", async ({
   page,
   open,
   server,
