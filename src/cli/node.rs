@@ -106,8 +106,8 @@ pub struct NodeOptions {
     /// ended.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     pub eviction_pressure_transition_period: Duration,
-    /// Maximum grace period for Pods when the host shuts down. Keep TimeoutStopSec of
-    /// the systemd unit 50 seconds above it.
+    /// Maximum grace period for Pods when the host shuts down, and for `server --shutdown`. Keep
+    /// TimeoutStopSec of the systemd unit 50 seconds above it.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub shutdown_grace_period: Duration,
 }

@@ -16,9 +16,13 @@ pub struct PersonalFlags {
     /// Start it in the background, as `piecework submit` does, and continue its work.
     #[arg(long)]
     pub start: bool,
-    /// Stop it. Running items go on, and the rest of its work waits for its next start.
+    /// Stop it. Running Pods go on, and the rest of its work waits for its next start.
     #[arg(long)]
     pub stop: bool,
+    /// Stop it, or any other server of the data directory, and end its Pods on this host. Objects,
+    /// results and claims are kept.
+    #[arg(long)]
+    pub shutdown: bool,
     /// Make it survive logouts and reboots, with a systemd user unit.
     #[arg(long)]
     pub install: bool,
@@ -30,14 +34,25 @@ pub struct PersonalFlags {
 impl PersonalFlags {
     /// Returns whether the command controls a server instead of being one.
     pub fn is_control(&self) -> bool {
-        self.start || self.stop || self.install
+        self.start || self.install || self.is_stop()
+    }
+
+    /// Returns whether the command leaves the server stopped.
+    pub fn is_stop(&self) -> bool {
+        self.stop || self.shutdown
     }
 
     /// Returns a flag in `args` that only a server itself can honour.
-    pub fn find_ignored_flag(args: impl IntoIterator<Item = OsString>) -> Option<String> {
+    pub fn find_ignored_flag(&self, args: impl IntoIterator<Item = OsString>) -> Option<String> {
+        let is_used = |name: &str| match name {
+            "start" | "stop" | "shutdown" | "install" | "data-dir" => true,
+            "runtime" => self.is_stop(),
+            "shutdown-grace-period" => self.shutdown,
+            _ => false,
+        };
         list_given_flags(&ServerOptions::augment_args(clap::Command::new("server")), args)
             .into_iter()
-            .find(|name| !["start", "stop", "install", "data-dir"].contains(name))
+            .find(|name| !is_used(name))
             .map(|name| format!("--{name}"))
     }
 }

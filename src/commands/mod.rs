@@ -47,6 +47,7 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
         // These report rejected Pods themselves.
         Command::Run(_) | Command::Rerun(_) => "piecework_controllers::worker=error",
         Command::With(_) => "piecework=warn",
+        Command::Server(options) if options.personal.is_stop() => "piecework=warn",
         _ => "",
     };
     let log_format = match &arguments.command {
@@ -93,7 +94,9 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
         process::closed_stdout::reject_writes()?;
     }
     match command {
-        Command::Server(options) if options.personal.is_control() => return Ok(()),
+        Command::Server(options) if options.personal.is_control() => {
+            return personal::prepare_process(process, options);
+        }
         // A unit has no terminal to leave, and its limits are the ones that the user wants.
         Command::Server(options) if options.personal.is_server && !unit::is_service() => {
             let _ = nix::unistd::setsid();

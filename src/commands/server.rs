@@ -18,7 +18,7 @@ use crate::{
     },
     data_dir::{self, reserve},
     host::default_node_name,
-    node::{ownership, runtime::is_host_shutting_down},
+    node::{orphans, ownership, runtime::is_host_shutting_down},
     personal::{
         gpus, idle,
         record::{ServerRecord, ServerState},
@@ -146,12 +146,8 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     if is_personal && idle::is_idle(&client).await {
         ServerRecord::write(&directory, ServerState::Idle)?;
     }
-    if running > 0 {
-        tracing::warn!(
-            "{running} containers are still running and will be adopted at the next start; \
-             to stop them, run `kubectl delete cronjobs,jobs,pods --all -A` before stopping the \
-             server"
-        );
+    if let Some(message) = orphans::describe(&running, &directory, &options.node.runtime) {
+        tracing::warn!("{message}");
     }
     Ok(())
 }

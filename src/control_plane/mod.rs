@@ -36,7 +36,7 @@ use piecework_client::{
 };
 use piecework_controllers::{HostVolumes, certificates::CertificateSigner};
 use piecework_images::engine::EngineUse;
-use piecework_runtime::{ContainerState, ContainerStatus, Runtime};
+use piecework_runtime::Runtime;
 use piecework_store::Store;
 use tokio::{
     net::TcpListener,
@@ -408,14 +408,14 @@ impl ControlPlane {
         self.host_shutdown.begin(grace);
     }
 
-    /// Stops all components and returns the number of containers still running, which the next
-    /// start adopts. With `drain`, containers and their volumes are removed instead.
+    /// Stops all components and returns the Pods that still run, which the next start adopts. With
+    /// `drain`, containers and their volumes are removed instead.
     ///
     /// # Errors
     ///
     /// Fails if the node agent or API server exits with an error, or if container cleanup fails.
-    pub async fn stop(mut self, drain: bool) -> anyhow::Result<usize> {
-        let mut still_running = 0;
+    pub async fn stop(mut self, drain: bool) -> anyhow::Result<Vec<String>> {
+        let mut still_running = Vec::new();
         if let Some(controllers) = self.controllers.take() {
             controllers.abort();
             let _ = controllers.await;
@@ -435,8 +435,8 @@ impl ControlPlane {
         let node_runtime = self.node_runtime.take();
         if let Some(node_runtime) = &node_runtime {
             node_runtime.finish_shutdown(&self.host_shutdown, &self.node_data_dir).await?;
+            let runtime = node_runtime.runtime.as_ref();
             if drain {
-                let runtime = node_runtime.runtime.as_ref();
                 piecework_agent::report_remaining(
                     runtime,
                     self.admin_client(),
@@ -447,15 +447,8 @@ impl ControlPlane {
                 piecework_agent::remove_volumes(&self.node_data_dir)
                     .context("failed to remove volumes")?;
             } else {
-                let sandboxes = node_runtime.runtime.list().await.unwrap_or_default();
-                let is_running = |container: &&ContainerStatus| {
-                    matches!(container.state, ContainerState::Running { .. })
-                };
-                still_running = sandboxes
-                    .iter()
-                    .flat_map(|sandbox| sandbox.containers.values())
-                    .filter(is_running)
-                    .count();
+                let listing = piecework_agent::list_running(runtime, &self.node_data_dir);
+                still_running = listing.await.unwrap_or_default();
             }
         }
         let _ = self.stop_api.send(true);

@@ -1,5 +1,6 @@
 //! Node agent setup shared by `piecework server`, `agent` and `run`.
 
+pub mod orphans;
 pub mod ownership;
 pub mod runtime;
 

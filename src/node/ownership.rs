@@ -78,6 +78,14 @@ pub fn check(state_dir: &Path, owner: &DataDirOwner<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Like [`check`], for a command that needs only the directory's runtime.
+pub fn check_runtime(state_dir: &Path, runtime: &RuntimeChoice) -> anyhow::Result<()> {
+    match read_owner_file(state_dir)?.lines().collect::<Vec<_>>()[..] {
+        [node, cluster, _] => check(state_dir, &DataDirOwner { node, cluster, runtime }),
+        _ => Ok(()),
+    }
+}
+
 /// Records `owner` as the owner of the directory.
 ///
 /// # Errors
@@ -141,7 +149,7 @@ pub async fn lock(state_dir: &Path) -> anyhow::Result<File> {
 
 /// Checks the log directory, because logs are created with a Pod's first container and removed
 /// last.
-fn has_pods(state_dir: &Path) -> bool {
+pub fn has_pods(state_dir: &Path) -> bool {
     has_entries(&state_dir.join("node").join("logs"))
 }
 

@@ -22,7 +22,7 @@ use super::{
     limits::Limits,
     open_for_append,
     record::{ServerRecord, ServerState, read_state},
-    unit, wait_for_lock,
+    survival, unit, wait_for_lock,
 };
 use crate::{client::print_note, data_dir, team::client::sign_in};
 
@@ -305,12 +305,29 @@ pub async fn stop(data_dir: &Path) -> anyhow::Result<bool> {
     Ok(has_work)
 }
 
+/// Ends the directory's server if it runs and is not a personal one. Its Pods go on.
+///
+/// # Errors
+///
+/// Fails if systemd would restart it, or if it cannot be signalled.
+pub async fn stop_manual(data_dir: &Path) -> anyhow::Result<()> {
+    let is_manual = |record: &ServerRecord| record.state == ServerState::Manual;
+    let record = ServerRecord::read(data_dir).filter(is_manual).filter(ServerRecord::is_running);
+    let Some(record) = record else { return Ok(()) };
+    if let Some(command) = survival::find_stop_command(record.process.pid) {
+        bail!("systemd would restart the server of {}; first run `{command}`", data_dir.display());
+    }
+    Ok(terminate(&record).await?)
+}
+
 fn reject_manual(record: &ServerRecord, data_dir: &Path) -> anyhow::Result<()> {
     ensure!(
         record.state != ServerState::Manual,
-        "the server of {} is not a personal one; stop its service, or its process {}",
+        "the server of {} is not a personal one; stop its service, or its process {}. To end \
+         its Pods too, run {}",
         data_dir.display(),
-        record.process.pid
+        record.process.pid,
+        format_command("--shutdown", data_dir)
     );
     Ok(())
 }
@@ -328,10 +345,11 @@ async fn terminate(record: &ServerRecord) -> io::Result<()> {
     // A process that has been stopped could not act on that.
     record.process.signal(Signal::SIGCONT as i32)?;
     let pid = record.process.pid;
-    explain_if_slow(wait_exit(pidfd), &format!("the personal server (PID {pid}) to exit")).await
+    explain_if_slow(wait_exit(pidfd), &format!("the server (PID {pid}) to exit")).await
 }
 
-async fn lock_control(data_dir: &Path) -> anyhow::Result<File> {
+/// Keeps other commands from starting or stopping the server until the file is closed.
+pub async fn lock_control(data_dir: &Path) -> anyhow::Result<File> {
     let path = data_dir.join(CONTROL_LOCK);
     let describe = || format!("cannot lock {}", path.display());
     let file = open_for_append(&path).with_context(describe)?;

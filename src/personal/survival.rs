@@ -96,6 +96,15 @@ pub fn describe(data_dir: &Path) -> Option<String> {
     })
 }
 
+/// Returns the command that stops a process, if it is in one of piecework's services.
+pub(super) fn find_stop_command(pid: i32) -> Option<String> {
+    let cgroups = read_proc_file(pid, "cgroup").unwrap_or_default();
+    let Owner::OwnService { name, is_user_unit } = Owner::from_cgroups(&cgroups) else {
+        return None;
+    };
+    Some(format!("systemctl {}stop {name}", if is_user_unit { "--user " } else { "" }))
+}
+
 fn ends_with_terminal(pid: i32) -> bool {
     Stat::from_file(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
         stat.tty_nr != 0 && !ProcessStat::from(stat).ignores(Signal::SIGHUP as i32)

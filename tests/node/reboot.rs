@@ -54,7 +54,7 @@ fn server(directory: &Path) {
         let (mut server, k) = start_server(directory, &[GRACE_PERIOD_FLAG]);
         start_cases(&k, &CASES, |_, manifest| manifest);
         server.terminate();
-        assert!(!server.log().contains("containers are still running"));
+        assert!(!server.log().contains("This host still runs"));
     });
     boot(directory, || {
         let (_server, k) = start_server(directory, &[]);

@@ -15,6 +15,7 @@ Clients such as kubectl connect with the file `kubeconfig` in the data directory
 Examples:
   piecework server
   piecework server --stop
+  piecework server --shutdown --data-dir ~/dev-cluster
   piecework server --listen 10.0.0.1:6443 --tls-san batch.example.com
   piecework server --config server.toml --log-format json
   piecework server --no-agent --store etcd=http://127.0.0.1:2379";

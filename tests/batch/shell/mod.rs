@@ -24,6 +24,7 @@ mod reruns;
 mod resume;
 mod resume_property;
 mod schedules;
+mod shutdown;
 mod sources;
 mod steering;
 mod transfer_faults;

@@ -99,7 +99,7 @@ use node_status::{heartbeat::Heartbeat, node::NodeInfo};
 pub use options::{EvictionOptions, Housekeeping, Options, ReservedMemory};
 pub use piecework_cdi::VisibleGpus;
 use piecework_client::{Api, clock::Clock, informer::Informer};
-use piecework_runtime::Runtime;
+use piecework_runtime::{ContainerState, Runtime};
 use registration::Registration;
 use tokio::sync::{SetOnce, watch};
 use volumes::tmpfs::Tmpfs;
@@ -370,6 +370,37 @@ pub fn remove_volumes(data_dir: &std::path::Path) -> std::io::Result<()> {
         tmpfs.remove(&entry?.path())?;
     }
     tmpfs.unmount_if_empty()
+}
+
+/// Unmounts the Pod volumes under the agent's data directory, and keeps those on disk, as a reboot
+/// does. Call it after [`drain`].
+pub fn unmount_volumes(data_dir: &std::path::Path) -> std::io::Result<()> {
+    let paths = Paths::new(data_dir.to_owned());
+    for pod in std::fs::read_dir(paths.all_volumes()).into_iter().flatten() {
+        volumes::setup::unmount_below(&pod?.path())?;
+    }
+    volumes::setup::unmount_below(&paths.tmpfs_root()).map(drop)
+}
+
+/// Returns the Pods with a running container, as `NAMESPACE/NAME`, without asking an API server.
+///
+/// # Errors
+///
+/// Fails if the sandboxes cannot be listed.
+pub async fn list_running(
+    runtime: &dyn Runtime,
+    data_dir: &std::path::Path,
+) -> Result<Vec<String>, piecework_runtime::Error> {
+    let names = Paths::new(data_dir.to_owned()).read_pod_names();
+    let mut pods = Vec::new();
+    for sandbox in runtime.list().await? {
+        let mut states = sandbox.containers.values().map(|container| &container.state);
+        if states.any(|state| matches!(state, ContainerState::Running { .. })) {
+            pods.push(names.get(&sandbox.id).cloned().unwrap_or(sandbox.id));
+        }
+    }
+    pods.sort();
+    Ok(pods)
 }
 
 /// Removes every sandbox and its containers, as `piecework run` does on exit. Call it after [`run`]

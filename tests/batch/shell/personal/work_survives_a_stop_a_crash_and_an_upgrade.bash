@@ -1,7 +1,7 @@
 piecework submit --name a --host --array 1-2 -j1 -- sh -c "echo {} >> runs; $gate"
 eventually '[ -e started ]'
 exits 0 piecework server --stop
-grep 'Running items go on' err
+grep 'still runs 1 Pod (default/a-' err
 exits 0 piecework why a
 grep 'stopped.*server --start' err
 exits 2 piecework cancel a

@@ -1,6 +1,9 @@
 //! Layout of the agent's data directory. Names and UIDs are sanitized so that no path escapes it.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -175,6 +178,16 @@ impl Paths {
             (libc::NAME_MAX as usize).saturating_sub(namespace.len() + uid.len() + "__".len()),
         );
         self.logs().join(sanitize(&format!("{namespace}_{name}_{uid}")))
+    }
+
+    /// Returns `NAMESPACE/NAME` by UID, for each Pod that has a log directory. Blocks.
+    pub fn read_pod_names(&self) -> BTreeMap<String, String> {
+        let entries = std::fs::read_dir(self.logs()).into_iter().flatten().flatten();
+        let parse = |directory: &str| {
+            let (name, uid) = directory.rsplit_once('_')?;
+            Some((uid.to_owned(), name.replacen('_', "/", 1)))
+        };
+        entries.filter_map(|entry| parse(entry.file_name().to_str()?)).collect()
     }
 
     /// Log directory of one container.

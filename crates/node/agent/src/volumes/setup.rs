@@ -141,7 +141,7 @@ fn unmount_and_remove(path: &Path) -> io::Result<()> {
 
 /// Unmounts everything below `path` and returns `true` if anything was mounted. Mounts created with
 /// Bidirectional propagation outlive a killed container and would block the Pod's removal forever.
-fn unmount_below(path: &Path) -> io::Result<bool> {
+pub fn unmount_below(path: &Path) -> io::Result<bool> {
     // The mount table has canonical paths. Resolve only the parent, since the volume itself may
     // hang.
     let volume = fs::canonicalize(path.parent().unwrap_or(Path::new("/")))?
