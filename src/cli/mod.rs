@@ -87,6 +87,9 @@ pub enum Command {
     /// Manage container images.
     #[command(after_help = help::examples::IMAGE)]
     Image(ImageOptions),
+    /// List or delete the PersistentVolumeClaims that local runs have kept.
+    #[command(after_help = help::examples::CLAIMS)]
+    Claims(ClaimsOptions),
     /// Copy, back up or restore a server's data.
     #[command(after_help = help::examples::STORE)]
     Store(StoreToolOptions),
@@ -469,6 +472,16 @@ pub struct ImageOptions {
     pub registries: RegistryOptions,
     #[command(subcommand)]
     pub command: piecework_cli::image::ImageCommand,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct ClaimsOptions {
+    /// Delete them all, except those that a later run has used as a --volume.
+    #[arg(long)]
+    pub purge: bool,
+    /// The data directory of the runs [default: same as `piecework server`].
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
 }
 
 /// Parses an IP address or a DNS name with an optional `*.` prefix.

@@ -1,6 +1,7 @@
 //! Implements the subcommands, one per module.
 
 mod agent;
+mod claims;
 mod completion;
 mod controllers;
 mod doctor;
@@ -143,6 +144,9 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
         Command::Agent(options) if options.data_dir.is_none() => {
             options.data_dir = Some(data_dir::standard_path()?);
         }
+        Command::Claims(options) if options.data_dir.is_none() => {
+            options.data_dir = find_enclosing_data_dir();
+        }
         Command::Image(options) => image::choose_target(options)?,
         Command::Rerun(options) => locate_rerun(options)?,
         _ => {}
@@ -208,6 +212,7 @@ fn needs_namespaces(command: &Command) -> bool {
         Command::Run(options) => options.temporary.allow_host_processes,
         Command::Server(options) => options.node.allow_host_processes,
         Command::Agent(options) => options.node.allow_host_processes,
+        Command::Claims(_) => true,
         _ => false,
     };
     !is_optional
@@ -245,6 +250,9 @@ fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
         {
             Some(&mut options.data_dir)
         }
+        Command::Claims(options) if options.data_dir.as_ref().is_none_or(|path| path.exists()) => {
+            Some(&mut options.data_dir)
+        }
         _ => None,
     }
 }
@@ -267,6 +275,7 @@ async fn dispatch(
         Command::Generate(options) => generate::execute(&options)?,
         Command::Store(options) => store::execute(options.command).await?,
         Command::Image(options) => image::execute(options).await?,
+        Command::Claims(options) => claims::execute(options).await?,
         Command::Ui(options) => {
             return run::report(ui::execute(options, browser).await.map(|()| COMPLETE));
         }

@@ -1,8 +1,8 @@
-//! Keeps the volumes that a temporary server provisioned for claims.
+//! Keeps the volumes that a temporary server provisioned for claims, and finds them again.
 
 use std::{
     collections::BTreeMap,
-    fs::{self, Permissions},
+    fs::{self, DirEntry, Permissions},
     io::{self, ErrorKind},
     os::unix::fs::{MetadataExt, PermissionsExt, lchown},
     path::{Path, PathBuf},
@@ -10,10 +10,18 @@ use std::{
 
 use anyhow::Context;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use piecework_agent::measure_tree;
+use piecework_api::quantity::format_size;
 use piecework_client::Api;
 use piecework_explain::text::quote;
 use rustix::process::{getegid, geteuid};
 
+use super::ephemeral;
+
+/// The directory, in the data directory, that has one subdirectory for each run.
+const DIRECTORY: &str = "claims";
+/// Exists beside the kept volumes if one of them was given to `--volume`.
+const REUSED_MARKER: &str = ".reused";
 /// Lists [`ClaimOwners::jobs`] beside the kept volumes. No claim can have this name.
 const JOBS_FILE: &str = ".jobs";
 
@@ -36,15 +44,75 @@ impl ClaimOwners {
     }
 }
 
+/// A claim that a run has kept.
+pub struct KeptClaim {
+    pub name: String,
+    pub path: PathBuf,
+    /// The disk space of its files.
+    pub bytes: u64,
+}
+
+/// Returns the directory of each run that has ended and kept claims, oldest first.
+///
+/// # Errors
+///
+/// Fails if their parent exists and cannot be read.
+pub fn list_runs(data_dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let local = super::local::prepare(data_dir)?;
+    let parent = local.join(DIRECTORY);
+    let entries = match fs::read_dir(&parent) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.with_context(|| format!("failed to read {}", parent.display()))?,
+    };
+    // A run that still has its working directory can be in the middle of `keep`.
+    let has_ended = |entry: &DirEntry| !ephemeral::is_locked(&local.join(entry.file_name()));
+    let runs = entries.flatten().filter(has_ended).map(|entry| entry.path());
+    let mut runs = Vec::from_iter(runs.filter(|path| is_run(path)));
+    runs.sort_by_cached_key(|run| run.metadata().and_then(|run| run.modified()).ok());
+    Ok(runs)
+}
+
+/// Returns whether `path` can be a directory that [`keep`] has created.
+fn is_run(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with(ephemeral::PREFIX)
+        && path.parent().is_some_and(|parent| parent.ends_with(DIRECTORY))
+        && path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
+}
+
+/// Measures the claims in a directory from [`list_runs`].
+pub fn list_claims(run: &Path) -> io::Result<Vec<KeptClaim>> {
+    let mut claims = Vec::new();
+    for entry in fs::read_dir(run)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            claims.push(KeptClaim { name, bytes: measure_tree(&path)?.bytes, path });
+        }
+    }
+    Ok(claims)
+}
+
+/// Notes that the directory of a `--volume` is now the user's, if it is in a kept claim.
+pub fn mark_reused(volume: &Path) -> io::Result<()> {
+    // The check of the manifest reports a directory that does not exist.
+    let volume = volume.canonicalize().unwrap_or_default();
+    let run = volume.ancestors().find(|path| is_run(path));
+    run.map_or(Ok(()), |run| fs::write(run.join(REUSED_MARKER), ""))
+}
+
+/// Returns whether [`mark_reused`] was called for a claim of this run.
+pub fn is_reused(run: &Path) -> bool {
+    run.join(REUSED_MARKER).exists()
+}
+
 /// Returns the directories with the kept claims of a Job and its reruns.
 pub fn find_kept(data_dir: &Path, job_uid: &str) -> Vec<PathBuf> {
-    let Ok(local) = super::local::prepare(data_dir) else { return Vec::new() };
-    let runs = fs::read_dir(local.join("claims")).into_iter().flatten().flatten();
     let has_job = |run: &PathBuf| {
         fs::read_to_string(run.join(JOBS_FILE))
             .is_ok_and(|uids| uids.lines().any(|uid| uid == job_uid))
     };
-    runs.map(|run| run.path()).filter(has_job).collect()
+    list_runs(data_dir).into_iter().flatten().filter(has_job).collect()
 }
 
 /// Moves the non-empty volumes of `DATA_DIR/run-ID` to `DATA_DIR/claims/run-ID`, and returns a
@@ -54,10 +122,11 @@ pub fn find_kept(data_dir: &Path, job_uid: &str) -> Vec<PathBuf> {
 ///
 /// Fails if a volume cannot be moved. The run's directory must then be left in place.
 pub fn keep(run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>> {
-    let target = run_dir.with_file_name("claims").join(run_dir.file_name().unwrap_or_default());
+    let target = run_dir.with_file_name(DIRECTORY).join(run_dir.file_name().unwrap_or_default());
     let is_rootless = crate::host::find_rootless_account().is_some();
     let move_volumes = || {
         let mut messages = Vec::new();
+        let mut bytes = 0;
         let volumes = match fs::read_dir(run_dir.join("volumes")) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(messages),
             volumes => volumes?.collect::<Result<Vec<_>, _>>()?,
@@ -76,12 +145,17 @@ pub fn keep(run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>>
             fs::rename(volume.path(), &path)?;
             messages.push(format!("kept the contents of claim {claim} in {}", path.display()));
             if is_rootless && let Err(error) = hand_over(&path) {
-                messages.push(format!(
-                    "Warning: you may not own all of them ({error}); to delete them, run \
-                     `unshare --map-auto --map-root-user rm -rf {}`",
-                    quote(&path.to_string_lossy())
-                ));
+                messages.push(format!("Warning: you may not own all of them ({error})"));
             }
+            bytes += measure_tree(&path).map_or(0, |size| size.bytes);
+        }
+        if !messages.is_empty() {
+            let data_dir = quote(&run_dir.parent().unwrap_or(run_dir).to_string_lossy());
+            messages.push(format!(
+                "that takes {}; to list what all runs have kept, run `piecework claims --data-dir \
+                 {data_dir}`, and add --purge to delete it",
+                format_size(bytes)
+            ));
         }
         io::Result::Ok(messages)
     };

@@ -27,7 +27,7 @@ use crate::control_plane::{
 };
 
 /// The name prefix of ephemeral directories.
-const PREFIX: &str = "run-";
+pub(super) const PREFIX: &str = "run-";
 /// Locked while the directory is in use. The kernel releases the lock when the process exits.
 const LOCK_FILE: &str = "alive";
 /// Exists if the run records history, and holds the ID of the boot in which it started.

@@ -12,6 +12,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
+use anyhow::Context;
 use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
 use nix::sys::signal::Signal;
 use piecework_apiserver::HistoryMode;
@@ -191,6 +192,10 @@ pub async fn run(
             )),
         }
         return Ok(COMPLETE);
+    }
+    for (name, directory) in &changes.volumes {
+        claims::mark_reused(directory)
+            .with_context(|| format!("cannot protect --volume {name} from `claims --purge`"))?;
     }
     let keeps_history = !temporary.history.no_history;
     let dashboard = ui.then_some(RunDashboard { port: dashboard.port, browser, keeps_history });

@@ -49,6 +49,13 @@ Examples:
   docker save sim:1 | piecework image import -
   piecework image ls";
 
+pub const CLAIMS: &str = "\
+The claims of a server and of a run in progress are neither listed nor deleted.
+
+Examples:
+  piecework claims
+  piecework claims --purge";
+
 pub const STORE: &str = "\
 Examples:
   piecework store backup backup.db

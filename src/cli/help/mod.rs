@@ -22,7 +22,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ("Run Jobs", &["run", "submit", "rerun", "trigger", "with"]),
     ("Inspect Jobs", &["ui", "wait", "why", "results", "logs", "history", "queue", "top", "usage"]),
     ("Control Jobs", &["update", "suspend", "resume", "cancel"]),
-    ("Manage objects and images", &["get", "describe", "apply", "delete", "image"]),
+    ("Manage objects and images", &["get", "describe", "apply", "delete", "image", "claims"]),
     ("Operate a server", &["server", "agent", "controllers", "token", "kubeconfig", "store"]),
     ("Set up this host", &["doctor", "completion"]),
 ];

@@ -89,6 +89,7 @@ pub use crate::batch::journal::reader::JournalReader;
 use context::Context;
 pub use devices::{config::DeviceConfig, manager::DeviceError};
 pub use error::Error;
+pub use host::disk_usage::measure as measure_tree;
 use host::{info::HostInfo, paths::Paths};
 pub use host_limitations::{HostLimitation, find_host_limitations};
 pub use images::Images;

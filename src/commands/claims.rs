@@ -1,0 +1,52 @@
+//! `piecework claims`: lists or deletes the claims that local runs have kept.
+
+use std::io::Write;
+
+use anyhow::{Context, ensure};
+use piecework_api::quantity::format_size;
+use piecework_apiserver::HistoryMode;
+use piecework_cli::output::align::align;
+
+use crate::{
+    cli::ClaimsOptions,
+    client::print_note,
+    control_plane::history::HistoryConfig,
+    data_dir::{self, claims, ephemeral},
+};
+
+/// Prints the kept claims, after deleting them if `options.purge` is set.
+///
+/// # Errors
+///
+/// Fails if the data directory is unusable, or if a claim cannot be read or deleted.
+pub async fn execute(options: ClaimsOptions) -> anyhow::Result<()> {
+    if let Some(path) = &options.data_dir {
+        ensure!(path.exists(), "data directory {} does not exist", path.display());
+    }
+    let base = data_dir::prepare(options.data_dir)?;
+    // The claims of a killed run are still in its working directory.
+    ephemeral::collect_abandoned(&base, &HistoryConfig::new(&base, HistoryMode::Temporary)).await;
+    let mut rows = String::new();
+    for run in claims::list_runs(&base)? {
+        let path = run.display();
+        if options.purge && claims::is_reused(&run) {
+            print_note(&format!("Keeping {path}, which was used as a --volume."));
+            continue;
+        }
+        let kept = claims::list_claims(&run).with_context(|| format!("failed to read {path}"))?;
+        if options.purge {
+            piecework_fs::remove_own_tree(&run)
+                .with_context(|| format!("failed to delete {path}"))?;
+        }
+        for claim in kept {
+            let size = format_size(claim.bytes);
+            rows += &format!("{}\t{size}\t{}\n", claim.name, claim.path.display());
+        }
+    }
+    if rows.is_empty() {
+        print_note(if options.purge { "No claims were deleted." } else { "No claims are kept." });
+        return Ok(());
+    }
+    let heading = if options.purge { "DELETED" } else { "CLAIM" };
+    Ok(write!(std::io::stdout(), "{}", align(&format!("{heading}\tSIZE\tPATH\n{rows}")))?)
+}
