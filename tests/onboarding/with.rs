@@ -243,6 +243,35 @@ print("received", first.name, signal.sigwait(awaited).name)"#;
     assert_eq!(command.wait().0, Some(0));
 }
 
+#[host_test(Root, Program("script"))]
+fn an_interactive_shell_has_job_control() {
+    let env = WithEnv::new();
+    // The program reports each time that it has the terminal, so no key arrives too early.
+    let program = r#"
+import os, signal
+signal.signal(signal.SIGINT, signal.SIG_DFL)
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCONT})
+while True:
+    os.write(1, b"in front\n")
+    signal.sigwait({signal.SIGCONT})"#;
+    fs::write(env.path().join("program.py"), program).unwrap();
+    let script = "timeout 100 script -qec 'exec $WITH bash --norc --noediting' /dev/null";
+    let mut command = RunningCommand::spawn(env.shell(script).env("SHELL", "/bin/sh"));
+    for (input, expected) in [
+        ("python3 program.py\n", "in front"),
+        ("\x1a", "Stopped"),
+        ("fg\n", "in front"),
+        // The terminal keeps what follows Ctrl-C for the shell.
+        ("\x03piecework get namespaces\n", "kube-system"),
+    ] {
+        command.write(input);
+        while !command.read_line().contains(expected) {}
+    }
+    command.write("exit 7\n");
+    assert_eq!(command.wait().0, Some(7));
+    env.assert_no_leaks();
+}
+
 #[host_test(Root)]
 fn cleans_up_after_being_killed() {
     let env = WithEnv::new();
