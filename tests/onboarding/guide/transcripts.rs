@@ -8,7 +8,7 @@ use std::{
 };
 
 use libtest_mimic::Trial;
-use piecework_fixture::{busybox_layout, copy_program, repository};
+use piecework_fixture::{busybox_layout, copy_program, has_kubernetes, repository};
 use piecework_harness::{Requirement, build_trial, host_test, smoke_test};
 use tempfile::TempDir;
 
@@ -24,13 +24,14 @@ const USER: u32 = 65_534;
 const SHELL: &str = "bash";
 const SHELL_WITH_SERVER: &str = "piecework with --allow-host-image -- bash";
 /// The pages in docs/how-to that another test runs from their first command on.
-const GUIDES_WITH_OWN_TESTS: [&str; 12] = [
+const GUIDES_WITH_OWN_TESTS: [&str; 13] = [
     "administration",
     "ci",
     "cron",
     "environments",
     "files",
     "gnu-parallel",
+    "kind",
     "operators",
     "queue",
     "resume",
@@ -99,8 +100,8 @@ fn read_blocks(page: &str) -> Vec<CodeBlock> {
 /// Runs `blocks` in a private mount namespace, with `launcher` in front of the shell.
 fn check_in_workspace(blocks: &[CodeBlock], shell: &str, workspace: &Path, launcher: &[&str]) {
     let setup = format!(
-        "piecework image import image >&2 && mkdir ~/work && ln -s \"$PWD/examples\" ~/work && \
-         cd ~/work && exec {shell} -c \"$0\""
+        "piecework image import image >&2 && mkdir -p ~/work && \
+         ln -s \"$PWD/examples\" ~/work && cd ~/work && exec {shell} -c \"$0\""
     );
     let mut command = Command::new("unshare");
     command
@@ -157,8 +158,10 @@ fn check_blocks_as_root(blocks: &[CodeBlock], shell: &str) {
 }
 
 fn check_rootless(page: &str) {
-    let workspace = create_workspace();
-    let path = workspace.path();
+    check_rootless_in(page, create_workspace().path());
+}
+
+fn check_rootless_in(page: &str, path: &Path) {
     fs::write(path.join("ids"), "nobody:200000:65536\n").unwrap();
     fs::create_dir(path.join("tun")).unwrap();
     chown(path.join("home"), Some(USER), Some(USER)).unwrap();
@@ -244,6 +247,22 @@ fn files_guide_works_rootless() {
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn queue_guide_works_rootless() {
     check_rootless("docs/how-to/queue.md");
+}
+
+#[host_test(
+    Root,
+    Program("kubectl"),
+    Program("newuidmap"),
+    Program("slirp4netns"),
+    Tool("Helm (scripts/kubernetes)", has_kubernetes)
+)]
+fn kind_guide_works_rootless() {
+    let workspace = create_workspace();
+    let path = workspace.path();
+    fs::copy(repository().join("target/kubernetes/bin/helm"), path.join("helm")).unwrap();
+    let save = "mkdir home/work && tar -C image -cf home/work/app.tar . && chown nobody home/work";
+    assert!(Command::new("sh").args(["-c", save]).current_dir(path).status().unwrap().success());
+    check_rootless_in("docs/how-to/kind.md", path);
 }
 
 fn has_uv() -> bool {
