@@ -220,6 +220,10 @@ const JOB: Section = Section {
             "The number of a rerun, the items of its sweep, and how the items outside it ended.",
         ),
         (sweep::DIRECTORY_ANNOTATION, "The directory in which a command was started."),
+        (
+            sweep::MANIFESTS_ANNOTATION,
+            "The files from which `rerun` reads the other objects of a local run.",
+        ),
         (sweep::COMMAND_LINE_ANNOTATION, "A command as it was typed, for lists."),
         (sweep::OPTIONS_ANNOTATION, "The options of a command, for `--resume` and `rerun`."),
         (
@@ -324,6 +328,10 @@ const LABELS: Section = Section {
         (items::INPUTS_LABEL, "ConfigMap: the name of the inputs that it is a part of."),
         (piecework_batch_api::history::PARENT_JOB_LABEL, "Pod: the Job whose Pod owns it."),
         (piecework_batch_api::history::PARENT_JOB_UID_LABEL, "Pod: the UID of that Job."),
+        (
+            piecework_batch_api::history::SERVICE_LABEL,
+            "Pod: it only ran beside that Job, whose record keeps its log.",
+        ),
     ],
 };
 

@@ -9,7 +9,7 @@ use std::{
 
 use jiff::Timestamp;
 use piecework_batch_api::{
-    history::{Attempt, AttemptEntry, FailureGroup, JobRecord, Page},
+    history::{Attempt, AttemptEntry, FailureGroup, JobRecord, Page, RecordMetadata},
     statistics::JobStatistics,
 };
 
@@ -279,6 +279,11 @@ impl Archive {
     /// Returns the node that a Pod's attempts name, or `None` if it has no attempts.
     pub fn find_pod_node(&self, job_uid: &str, pod_uid: &str) -> Result<Option<String>> {
         self.database.read(|db| attempts::find_node(db, records::load(db, job_uid)?.id, pod_uid))
+    }
+
+    /// Lists the attempts of the Pods with this name in local runs, newest first, with their Jobs.
+    pub fn list_local_attempts(&self, pod: &str) -> Result<Vec<(RecordMetadata, Attempt)>> {
+        self.database.read(|db| attempts::list_local(db, pod))
     }
 
     /// Groups failed attempts, largest group first, omitting indexes that later succeeded.

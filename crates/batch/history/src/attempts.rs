@@ -3,7 +3,9 @@
 use std::io;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use piecework_batch_api::history::{Attempt, AttemptEntry, ContainerRole, OutputState, Page};
+use piecework_batch_api::history::{
+    Attempt, AttemptEntry, ContainerRole, OutputState, Page, RecordMetadata,
+};
 use rusqlite::{ToSql, params};
 use serde::Deserialize;
 use serde_json::json;
@@ -173,12 +175,15 @@ pub(crate) fn recount(db: &Connection, mut job: JobRow) -> Result<()> {
 
 fn adjust_totals(job: &mut JobRow, attempt: &Attempt, adjust: fn(u64, u64) -> u64) {
     let totals = &mut job.snapshot.record.totals;
+    totals.output_bytes = adjust(totals.output_bytes, attempt.output_bytes);
+    if attempt.container_role == ContainerRole::Service {
+        return;
+    }
     totals.started_at = totals.started_at.into_iter().chain(attempt.started_at).min();
     totals.attempts = adjust(totals.attempts, 1);
     totals.failed_attempts = adjust(totals.failed_attempts, attempt.failed.into());
     totals.cpu_microseconds =
         adjust(totals.cpu_microseconds, attempt.cpu_microseconds.unwrap_or(0));
-    totals.output_bytes = adjust(totals.output_bytes, attempt.output_bytes);
     totals.peak_memory_bytes = totals.peak_memory_bytes.max(attempt.peak_memory_bytes.unwrap_or(0));
 }
 
@@ -241,6 +246,21 @@ pub(crate) fn list_by_pod(db: &Connection, job: i64, pod_uid: &str) -> Result<Ve
         attempts.extend(attempt.filter(|attempt| attempt.pod_uid == pod_uid));
     }
     Ok(attempts)
+}
+
+/// Returns the attempts of the local Pods of this name, newest first, each with its Job.
+pub(crate) fn list_local(db: &Connection, name: &str) -> Result<Vec<(RecordMetadata, Attempt)>> {
+    let sql = "SELECT job, attempts.seq FROM attempts JOIN jobs ON jobs.id = job
+        WHERE pod = ? AND run IS NOT NULL ORDER BY finished DESC";
+    let mut pods = Vec::new();
+    for (id, seq) in db.query_all(sql, [name], |row| Ok((row.get(0)?, row.get(1)?)))? {
+        if let Some(row) = find_by_seq(db, id, seq)?
+            && let Some(job) = records::load_by_id(db, id)?
+        {
+            pods.push((job.snapshot.record.metadata, row.attempt));
+        }
+    }
+    Ok(pods)
 }
 
 /// Attempts without an index belong to the item 0.

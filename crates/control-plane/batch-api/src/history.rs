@@ -30,6 +30,8 @@ pub const SUPERSEDED_REASON: &str = "Superseded";
 pub const PARENT_JOB_LABEL: &str = "piecework.dev/parent-job";
 /// The label with the UID of the Job in [`PARENT_JOB_LABEL`].
 pub const PARENT_JOB_UID_LABEL: &str = "piecework.dev/parent-job-uid";
+/// The label of a Pod that only runs beside the Job in [`PARENT_JOB_LABEL`], such as its database.
+pub const SERVICE_LABEL: &str = "piecework.dev/service";
 
 /// The archived state of one Job.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -272,9 +274,10 @@ impl Attempt {
             && !matches!(&*self.reason, STOPPED_REASON | SUSPENDED_REASON)
     }
 
-    /// Gives the attempt the role [`ContainerRole::Child`], which has no item and never fails.
-    pub fn mark_child(&mut self) {
-        self.container_role = ContainerRole::Child;
+    /// Gives the attempt the `role` of a Pod that the Job does not control, so that it has no item
+    /// and never fails.
+    pub fn mark_indirect(&mut self, role: ContainerRole) {
+        self.container_role = role;
         self.index = None;
         self.input = None;
         self.failed = false;
@@ -310,6 +313,8 @@ pub enum ContainerRole {
     Main,
     /// Any container of a Pod that one of the Job's Pods owns. It is never the result of an item.
     Child,
+    /// Any container of a Pod with the [`SERVICE_LABEL`]. Its output is not that of the Job.
+    Service,
 }
 
 /// How much of an attempt's output the archive has.

@@ -13,6 +13,9 @@ use super::{
 pub const SWEEP_ANNOTATION: &str = "piecework.dev/sweep";
 /// On a command: the directory in which its sweep was started.
 pub const DIRECTORY_ANNOTATION: &str = "piecework.dev/directory";
+/// On a Job whose local run has other objects, which the history does not keep: the paths from
+/// which a rerun reads them again, as a JSON array. It is empty if no files reproduce them.
+pub const MANIFESTS_ANNOTATION: &str = "piecework.dev/manifests";
 /// On a command: its words as they were typed, for display. A long one is cut.
 pub const COMMAND_LINE_ANNOTATION: &str = "piecework.dev/command-line";
 /// On a command: the options from which it was built, as JSON.
@@ -23,6 +26,11 @@ pub const DEPENDS_ON_ANNOTATION: &str = "piecework.dev/depends-on";
 pub const RERUN_OF_LABEL: &str = RERUN_OF_ANNOTATION;
 /// Separates the sweep's name from the number in the name of a rerun.
 pub const NAME_INFIX: &str = "-rerun-";
+
+/// Returns the paths in the [`MANIFESTS_ANNOTATION`], or `None` if the Job does not have it.
+pub fn find_manifests(job: &Job) -> Option<Vec<String>> {
+    serde_json::from_str(find_annotation(job, MANIFESTS_ANNOTATION)?).ok()
+}
 
 /// Returns whether a command was started with `--resume`.
 pub fn uses_resume(job: &Job) -> bool {

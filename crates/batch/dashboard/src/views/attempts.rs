@@ -9,7 +9,7 @@ use axum::{
 };
 use k8s_openapi::api::core::v1::Event;
 use piecework_batch_api::{
-    history::{Attempt, JobOutcome},
+    history::{Attempt, ContainerRole, JobOutcome},
     items::{Parameters, batch::BatchSize},
 };
 use piecework_client::{
@@ -180,7 +180,7 @@ async fn add_earlier_attempts(
         list.has_more |= page.metadata.continue_token.is_some();
         let indexes = part.map_own_indexes();
         let parameters = Parameters::from_job(&run.job);
-        for entry in page.items {
+        for entry in page.items.into_iter().filter(|entry| is_work(&entry.attempt)) {
             let Some(index) = indexes.get(&entry.attempt.index.unwrap_or(0)) else { continue };
             let observed = ObservedAttempt::from_finished(entry.attempt);
             let row = build_row(&observed, build_phases(&observed, None), &parameters);
@@ -233,7 +233,7 @@ async fn read_archived(
     let Some((history, record)) = &job.archive else { return Ok(archived) };
     let page = history.list_newest_attempts(record, filter, limit).await?;
     archived.has_more = page.metadata.continue_token.is_some();
-    archived.newest.extend(page.items.into_iter().map(|entry| entry.attempt));
+    archived.newest.extend(page.items.into_iter().map(|entry| entry.attempt).filter(is_work));
     let is_indexed = archived.newest.iter().any(|attempt| attempt.index.is_some());
     if archived.has_more && is_indexed && !filter.failed && record.totals.failed_attempts > 0 {
         let filter = AttemptFilter { failed: true, ..filter.clone() };
@@ -241,6 +241,11 @@ async fn read_archived(
         archived.failures.extend(page.items.into_iter().map(|entry| entry.attempt));
     }
     Ok(archived)
+}
+
+/// The record of a local run also has the attempts of its services.
+fn is_work(attempt: &Attempt) -> bool {
+    attempt.container_role != ContainerRole::Service
 }
 
 /// Finds pulls in progress in Events, because a Pod's status does not show them. Without Events,

@@ -32,7 +32,7 @@ const LARGE: usize = 100_000;
 
 /// Parts of the names of tests that depend on SQLite or on a local directory, or only repeat
 /// queries thousands of times.
-const SQLITE_ONLY: [&str; 16] = [
+const SQLITE_ONLY: [&str; 17] = [
     "size_does_not_grow",
     "tests::backups::",
     "tests::formats::",
@@ -43,6 +43,7 @@ const SQLITE_ONLY: [&str; 16] = [
     "full_database_rejects_a_report",
     "records_of_a_dead_run",
     "limits_of_a_run",
+    "pods_of_local_runs",
     "only_committed_uploads_keep_their_file",
     "purge_erases_stale_copies",
     "recovers_from_an_unusable_directory",

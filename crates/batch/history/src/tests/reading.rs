@@ -140,3 +140,21 @@ fn text_with_nul_bytes_is_stored_and_searched() {
     assert_eq!(archive.list_records(&Scope::ALL, &query, |_| true).unwrap().items.len(), 1);
     assert_eq!(archive.find_record(&Scope::ALL, "a\0").unwrap(), None);
 }
+
+#[test]
+fn service_pods_of_local_runs_are_found_by_name_and_not_counted() {
+    let (_directory, archive) = open(u64::MAX);
+    let mut service = attempt(0, false, b"log");
+    service.attempt.mark_indirect(ContainerRole::Service);
+    add(&archive, "on-server", [service.clone()]);
+    for (uid, second) in [("newer", 2), ("older", 1)] {
+        let origin = Origin::Local("run".into());
+        archive.record_job(&JobSnapshot { origin, ..job(uid, JobOutcome::Failed) }, NOW).unwrap();
+        service.attempt.finished_at = Timestamp::from_second(second).unwrap();
+        let entries = [service.clone(), attempt(1, true, b"")];
+        archive.record_attempts(uid, &entries, AttemptSource::Agent).unwrap();
+    }
+    let found = archive.list_local_attempts("pod-0").unwrap();
+    assert_eq!(Vec::from_iter(found.iter().map(|(job, _)| &job.uid)), ["newer", "older"]);
+    assert_eq!(record(&archive, "newer").totals.attempts, 1);
+}

@@ -122,6 +122,16 @@ pub fn derive_attempts(pod: &Pod) -> Vec<PodAttempt> {
     attempts
 }
 
+/// Returns the last attempt of the init container that a Pod's other containers wait for.
+pub fn find_unfinished_init(pod: &Pod) -> Option<PodAttempt> {
+    let mut attempts = derive_attempts(pod).into_iter();
+    let last = attempts.rfind(|found| {
+        found.has_started() && found.attempt.container_role != ContainerRole::Sidecar
+    })?;
+    (last.attempt.container_role == ContainerRole::Init && last.attempt.exit_code != Some(0))
+        .then_some(last)
+}
+
 /// Returns the fields that all attempts of a Pod share.
 pub fn identify_pod(pod: &Pod) -> Attempt {
     let metadata = &pod.metadata;

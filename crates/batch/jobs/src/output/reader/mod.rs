@@ -43,7 +43,7 @@ pub enum OutputOrder {
     Live,
 }
 
-/// The attempts to print. The default selects all.
+/// The attempts to print. The default selects all that are the work of the Job.
 #[derive(Debug, Clone, Default)]
 pub struct AttemptSelection {
     /// Items of the sweep.
@@ -61,7 +61,8 @@ impl AttemptSelection {
 
     fn has_attempt(&self, attempt: &Attempt) -> bool {
         let is_child = attempt.container_role == ContainerRole::Child;
-        (attempt.failed || !self.only_failed)
+        attempt.container_role != ContainerRole::Service
+            && (attempt.failed || !self.only_failed)
             && self.containers.as_ref().is_none_or(|names| names.contains(&attempt.container))
             && !(is_child && (self.skips_children || self.indexes.is_some()))
     }

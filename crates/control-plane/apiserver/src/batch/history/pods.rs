@@ -8,7 +8,7 @@ use piecework_batch_api::{
     extensions::COMMAND_ANNOTATION,
     history::{
         Attempt, AttemptEntry, ContainerRole, PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL,
-        STOPPED_REASON,
+        SERVICE_LABEL, STOPPED_REASON,
     },
 };
 use piecework_history::{AttemptSource, Error, Fence};
@@ -56,23 +56,27 @@ const POD_FIELDS: Projection = Only(&[
 pub(crate) struct JobReference<'a> {
     pub(crate) name: &'a str,
     pub(crate) uid: &'a str,
-    /// Whether the Pod belongs to the Job only through another Pod.
-    is_child: bool,
+    /// The role of all its containers, if the Pod belongs to the Job only through its labels.
+    indirect_role: Option<ContainerRole>,
 }
 
-/// Returns the Job that controls a Pod, whose Pod owns it, or that orphaned it.
+/// Returns the Job that controls a Pod, that its labels name, or that orphaned it.
 pub(crate) fn find_owner(pod: &Value) -> Option<JobReference<'_>> {
     let labels = &pod["metadata"]["labels"];
-    let (name, uid, is_child) = match meta::controller(pod) {
-        Some(owner) if GroupKind::JOB.matches_json(owner) => (&owner["name"], &owner["uid"], false),
+    let (name, uid, indirect_role) = match meta::controller(pod) {
+        Some(owner) if GroupKind::JOB.matches_json(owner) => (&owner["name"], &owner["uid"], None),
         None if labels[PARENT_JOB_UID_LABEL].is_null() => (
             &labels["batch.kubernetes.io/job-name"],
             &labels["batch.kubernetes.io/controller-uid"],
-            false,
+            None,
         ),
-        _ => (&labels[PARENT_JOB_LABEL], &labels[PARENT_JOB_UID_LABEL], true),
+        _ => {
+            let is_service = !labels[SERVICE_LABEL].is_null();
+            let role = if is_service { ContainerRole::Service } else { ContainerRole::Child };
+            (&labels[PARENT_JOB_LABEL], &labels[PARENT_JOB_UID_LABEL], Some(role))
+        }
     };
-    Some(JobReference { name: name.as_str()?, uid: uid.as_str()?, is_child })
+    Some(JobReference { name: name.as_str()?, uid: uid.as_str()?, indirect_role })
 }
 
 pub(super) fn decode_partial(entry: &Entry) -> Option<Value> {
@@ -143,8 +147,8 @@ impl History {
         let entries: Vec<_> = unreported::derive(pod, event, job.as_ref(), self.storage.now())?
             .into_iter()
             .map(|mut attempt| {
-                if owner.is_child {
-                    attempt.mark_child();
+                if let Some(role) = owner.indirect_role {
+                    attempt.mark_indirect(role);
                 }
                 AttemptEntry { attempt, inline_output: None }
             })
@@ -161,17 +165,17 @@ impl History {
         .await
     }
 
-    /// Limits a reported attempt's times to the near future, and keeps the attempts of child Pods
-    /// from counting as results.
+    /// Limits a reported attempt's times to the near future, and keeps the attempts of child and
+    /// service Pods from counting as results.
     pub(crate) fn normalize(&self, attempt: &mut Attempt) {
         // Every hour of an attempt becomes a permanent row of the usage ledger, so a wrong clock
         // could fill it.
         let latest = self.storage.now() + MAX_CLOCK_SKEW;
         attempt.started_at = attempt.started_at.map(|time| time.min(latest));
         attempt.finished_at = attempt.finished_at.min(latest);
-        // A node reports a child's error as a failure, but it is no failure of the Job.
-        if attempt.container_role == ContainerRole::Child {
-            attempt.mark_child();
+        // A node reports their errors as failures, but they are no failures of the Job.
+        if let role @ (ContainerRole::Child | ContainerRole::Service) = attempt.container_role {
+            attempt.mark_indirect(role);
         }
     }
 

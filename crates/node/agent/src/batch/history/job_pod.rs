@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{owner::GroupKind, strategy::CONTROLLER_UID_LABELS};
 use piecework_batch_api::{
     attempts::needs_record,
-    history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
+    history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL, SERVICE_LABEL},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, batch::is_batch},
 };
 use piecework_fs::{Durability, write_atomic};
@@ -36,7 +36,7 @@ use crate::{
 /// The file in the Pod's log directory. Container names have no dots, so it cannot collide.
 const FILE_NAME: &str = "job.json";
 
-/// A Pod that is, or was, controlled by a Job or owned by one of its Pods.
+/// A Pod that is, or was, controlled by a Job or named it in its labels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobPod {
     pub job_uid: String,
@@ -65,7 +65,7 @@ pub struct JobContainer {
     pub memory_limit_bytes: Option<u64>,
 }
 
-/// Returns the UID of the Job that controls the Pod, or whose Pod owns it.
+/// Returns the UID of the Job that controls the Pod, or that its labels name.
 pub fn find_job_uid(pod: &Pod) -> Option<&str> {
     let parent = || pod.metadata.labels.as_ref()?.get(PARENT_JOB_UID_LABEL).map(String::as_str);
     find_controller_uid(pod).or_else(parent)
@@ -98,8 +98,11 @@ impl JobPod {
         // A child runs no item, even if it has copied the annotations of its owner.
         let is_child = find_controller_uid(pod).is_none();
         let annotation = |key: &str| metadata.annotations.as_ref()?.get(key).filter(|_| !is_child);
+        let is_service =
+            metadata.labels.as_ref().is_some_and(|all| all.contains_key(SERVICE_LABEL));
         let containers = spec::containers_with_roles(pod_spec).map(|(role, container)| {
             let role = match role {
+                _ if is_child && is_service => ContainerRole::Service,
                 _ if is_child => ContainerRole::Child,
                 Role::Init => ContainerRole::Init,
                 Role::Sidecar => ContainerRole::Sidecar,

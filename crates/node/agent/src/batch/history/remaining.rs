@@ -7,7 +7,11 @@ use std::{
 
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
-use piecework_batch_api::history::{Attempt, STOPPED_REASON};
+use kube::api::ListParams;
+use piecework_batch_api::{
+    attempts::derive_attempts,
+    history::{Attempt, ContainerRole, SERVICE_LABEL, STOPPED_REASON},
+};
 use piecework_client::Api;
 use piecework_runner::{exit::ExitCause, handover};
 use piecework_runtime::{ContainerState, ContainerStatus, Exit, Runtime, SandboxStatus};
@@ -45,6 +49,7 @@ pub async fn report_remaining(
         }
     }
     stream::iter(reports).buffer_unordered(CONCURRENT_HISTORY_REPORTS).count().await;
+    node.report_finished_services().await;
     node.reporter.flush().await;
     Ok(())
 }
@@ -92,6 +97,22 @@ impl StoppedNode<'_> {
                         handover::find_stored(&self.paths.batch(&job_pod.uid), restart);
                 }
                 self.reporter.report(report, log).await;
+            }
+        }
+    }
+
+    /// Reports the service Pods that had already ended when they were linked to a Job, and so had
+    /// no worker any more. A repeated report changes nothing.
+    async fn report_finished_services(&self) {
+        let selector = ListParams::default().labels(SERVICE_LABEL);
+        let Ok(pods) = Api::<Pod>::all(self.client.clone()).list(&selector).await else { return };
+        for pod in pods.items.iter().filter(|pod| spec::has_terminated(pod)) {
+            let Some(job_pod) = JobPod::from_pod(pod, &self.paths) else { continue };
+            for found in derive_attempts(pod).into_iter().filter(|found| found.has_started()) {
+                let attempt = Attempt { container_role: ContainerRole::Service, ..found.attempt };
+                let log =
+                    build_log_path(&job_pod.log_directory, &attempt.container, attempt.restart);
+                self.reporter.report(job_pod.build_report(attempt), log).await;
             }
         }
     }
