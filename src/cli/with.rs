@@ -11,7 +11,8 @@ use super::{
 
 const EXAMPLES: &str = "\
 KUBECONFIG selects the server. When COMMAND exits, the server is removed with its containers,
-volumes and Job history. Only images are kept.
+volumes and Job history. Only images are kept. If COMMAND fails, the Jobs that have failed or not
+finished are explained first.
 
 Examples:
   piecework with -- pytest

@@ -24,6 +24,7 @@ use piecework_cli::{
     terminal::Terminal,
 };
 use piecework_client::untyped::ApiClient;
+use piecework_explain::text::quote;
 use piecework_fs::is_network_directory;
 use piecework_jobs::{
     build::gpus::GpuRequest,
@@ -513,6 +514,11 @@ async fn run_on_temporary_server(
     let mut control_plane = ControlPlane::start(config).await?;
     let id = control_plane.read_id().await?;
     RunInfo { pid: std::process::id(), id, shares_stdin }.publish(ephemeral.path());
+    if !workload.is_command() && !request.output.quiet {
+        let path = quote(&control_plane.kubeconfig.to_string_lossy());
+        print_note(&format!("to inspect this run, give kubectl or piecework --kubeconfig {path}"));
+    }
+    request.backoff_cap = options.jobs.job_backoff_cap.try_into().ok();
     let mut client = control_plane.admin_client();
     if let Some(history) = LocalHistory::open(&base).filter(|_| options.history.no_history) {
         // The data directory's history will not have this Job. Noting the submission keeps its name

@@ -127,7 +127,7 @@ fn interrupt_does_not_wait_for_the_manifest() {
 }
 
 #[host_test(Root)]
-fn rerun_of_a_manifest_asks_for_its_secret_and_keeps_indexes() {
+fn rerun_of_a_manifest_reads_its_secret_again_and_keeps_indexes() {
     let workspace = Workspace::new();
     let spec = "  completionMode: Indexed\n  completions: 3\n  backoffLimitPerIndex: 0\n";
     let manifest =
@@ -136,9 +136,14 @@ fn rerun_of_a_manifest_asks_for_its_secret_and_keeps_indexes() {
            ---\n{apiVersion: v1, kind: Secret, metadata: {name: key}}\n";
     workspace.write("job.yaml", &manifest);
     assert!(workspace.expect(1, "run job.yaml").1.contains("piecework rerun a --failed"));
+    assert_eq!(workspace.expect(1, "rerun a --failed").0, "1\n");
+    assert_eq!(workspace.expect(0, "rerun a --failed -e FIXED=yes").0, "1\n");
+    assert!(workspace.expect(0, "rerun a --failed").1.contains("nothing to rerun"));
+
+    let (_, err) = workspace.expect(1, "run - < job.yaml");
+    assert!(err.contains("repeat the `piecework run`") && !err.contains("rerun"), "{err}");
     assert!(workspace.expect(2, "rerun a --failed").1.contains("needs Secret key"));
     assert_eq!(workspace.expect(0, "rerun a --failed -f job.yaml -e FIXED=yes").0, "1\n");
-    assert!(workspace.expect(0, "rerun a --failed").1.contains("nothing to rerun"));
 }
 
 #[host_test(Root)]

@@ -1,6 +1,7 @@
 //! The child process that runs the temporary server.
 //!
-//! When it is ready, it writes the path of its kubeconfig and a NUL byte to standard output.
+//! When it is ready, it writes the path of its kubeconfig and a NUL byte to standard output. A
+//! byte on standard input tells it that the command has failed.
 
 use std::{
     io::{self, Write},
@@ -11,11 +12,14 @@ use std::{
 
 use futures::StreamExt;
 use piecework_apiserver::HistoryMode;
-use tokio::{io::AsyncReadExt, net::unix::pipe};
+use piecework_cli::{Context, commands::why::report_unsuccessful, terminal::Terminal};
+use piecework_jobs::limits::CLEANUP_TIMEOUT;
+use tokio::{io::AsyncReadExt, net::unix::pipe, time::timeout};
 
 use super::signals;
 use crate::{
     cli::with::{ChildRole, WithOptions},
+    client::print_note,
     control_plane::{
         ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
     },
@@ -65,15 +69,31 @@ pub async fn run(options: WithOptions, role: ChildRole) -> anyhow::Result<ExitCo
     // This fails only if the supervisor has exited, which also closes standard input.
     let message = [control_plane.kubeconfig.as_os_str().as_bytes(), &[0]].concat();
     let _ = io::stdout().write_all(&message).and_then(|()| io::stdout().flush());
+    let client = control_plane.admin_client();
+    let serving = async {
+        if keep_alive.read_u8().await.is_ok() {
+            report_jobs(client).await;
+        }
+    };
     let code = tokio::select! {
         biased;
-        _ = keep_alive.read_u8() => ExitCode::SUCCESS,
+        () = serving => ExitCode::SUCCESS,
         _ = interrupts.next() => ExitCode::FAILURE,
         error = control_plane.wait_for_failure() => return Err(error),
     };
     let stopped = control_plane.stop(true).await;
     stopped.and_then(|_| directory.remove()).unwrap_or_else(ephemeral::warn_about_leftovers);
     Ok(code)
+}
+
+/// Explains the Jobs that may have made the command fail, because they vanish with the server.
+async fn report_jobs(client: kube::Client) {
+    let context = Context::new(client, Terminal::standard());
+    match timeout(CLEANUP_TIMEOUT, Box::pin(report_unsuccessful(&context))).await {
+        Ok(Ok(())) => {}
+        Ok(Err(failure)) => print_note(&format!("piecework: cannot explain the Jobs: {failure}")),
+        Err(_) => print_note("piecework: timed out while explaining the Jobs"),
+    }
 }
 
 fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlPlaneConfig {

@@ -12,7 +12,7 @@ use std::{
 use anyhow::Context;
 use nix::unistd::{Pid, getpid};
 use tokio::{
-    io::{AsyncBufReadExt, BufReader},
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::{Child, Command},
     signal::unix::{SignalKind, signal},
     time::Instant,
@@ -53,7 +53,7 @@ impl Supervisor<'_> {
             .spawn()
             .context("failed to start the temporary server")?;
         // `Child::wait` would close it.
-        let keep_alive = server.stdin.take();
+        let mut keep_alive = server.stdin.take();
         let code = tokio::select! {
             biased;
             signal = self.signals.receive_fatal() => Ok(to_exit_code(signal? as i32)),
@@ -62,6 +62,10 @@ impl Supervisor<'_> {
                 None => Ok(SERVER_FAILED),
             },
         };
+        if let (Ok(1..), Some(pipe)) = (&code, &mut keep_alive) {
+            // This asks for a report on the Jobs. It fails only if the server has exited.
+            let _ = pipe.write_u8(1).await;
+        }
         drop(keep_alive);
         let has_server_succeeded = tokio::select! {
             biased;

@@ -237,7 +237,7 @@ impl CronJobSnapshot {
 
 impl CronJobExplanation {
     fn add_cause(&mut self, reason: &str, message: impl Into<String>) {
-        self.causes.push(StateReason { reason: reason.to_owned(), message: message.into() });
+        self.causes.push(StateReason::new(reason, message));
     }
 }
 
@@ -245,7 +245,7 @@ impl fmt::Display for CronJobExplanation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = if self.causes.is_empty() { "is enabled" } else { "is held up" };
         let mut lines = vec![format!("cronjob.batch/{} {state}: {}", self.name, self.summary)];
-        for StateReason { reason, message } in &self.causes {
+        for StateReason { reason, message, .. } in &self.causes {
             lines.push(format!("  {reason}: {message}"));
         }
         write_lines(formatter, lines, &self.notes, &self.commands)?;

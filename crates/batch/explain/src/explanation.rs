@@ -62,6 +62,16 @@ pub struct StateReason {
     /// A CamelCase identifier, such as `Unschedulable`.
     pub reason: String,
     pub message: String,
+    /// The end of the log of the container that `message` names.
+    #[serde(rename = "lastLines", skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "ts-rs", ts(skip))]
+    pub last_lines: Vec<String>,
+}
+
+impl StateReason {
+    pub(crate) fn new(reason: &str, message: impl Into<String>) -> Self {
+        Self { reason: reason.to_owned(), message: message.into(), last_lines: Vec::new() }
+    }
 }
 
 /// Failed attempts with the same cause.
@@ -97,7 +107,7 @@ impl Explanation {
     /// Adds a cause, unless there is already one with this reason.
     pub(crate) fn add_cause(&mut self, reason: &str, message: impl Into<String>) {
         if self.causes.iter().all(|cause| cause.reason != reason) {
-            self.causes.push(StateReason { reason: reason.to_owned(), message: message.into() });
+            self.causes.push(StateReason::new(reason, message));
         }
     }
 
@@ -121,11 +131,12 @@ impl fmt::Display for Explanation {
         };
         let kind = if self.is_command { "job" } else { "job.batch" };
         let mut lines = vec![format!("{kind}/{} {state}: {}", self.name, self.summary)];
-        for StateReason { reason, message } in &self.causes {
+        for StateReason { reason, message, last_lines } in &self.causes {
             lines.push(match self.is_command && FIELD_REASONS.contains(&reason.as_str()) {
                 true => format!("  {message}"),
                 false => format!("  {reason}: {message}"),
             });
+            lines.extend(last_lines.iter().map(|line| format!("    | {line}")));
         }
         for failure in self.failures.iter().take(MAX_PRINTED_GROUPS) {
             lines.extend(failure.message.lines().map(|line| format!("  {line}")));

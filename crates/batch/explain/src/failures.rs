@@ -10,7 +10,7 @@ use piecework_batch_api::{
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
     items::{ItemIndexes, Parameters, steering},
     run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
-    sweep::{Continuation, SweepStatus, uses_resume},
+    sweep::{Continuation, SweepStatus, find_manifests, uses_resume},
 };
 
 use crate::{
@@ -208,14 +208,7 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
         message += &format!(":{}", format_list(&lines, group.items).replace(" \n", "\n"));
     }
     let last_lines = &group.last_lines[group.last_lines.len().saturating_sub(MAX_LOG_LINES)..];
-    let clean = |line: &String| {
-        // A progress bar redraws its line after each carriage return.
-        let plain = strip_styles(line);
-        neutralize(&shorten(
-            plain.trim_end().rsplit('\r').next().unwrap_or_default(),
-            MAX_LINE_BYTES,
-        ))
-    };
+    let clean = |line: &String| clean_log_line(line);
     let mut last_lines: Vec<String> = last_lines.iter().map(clean).collect();
     // A stack trace, or stdout that was flushed at exit, can follow the error.
     if let Some(error) = group.error_line.as_ref().map(clean)
@@ -233,6 +226,13 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
         pod: example.pod.clone(),
         last_lines,
     }
+}
+
+/// Returns what a terminal would have shown of a log line.
+pub fn clean_log_line(line: &str) -> String {
+    // A progress bar redraws its line after each carriage return.
+    let plain = strip_styles(line);
+    neutralize(&shorten(plain.trim_end().rsplit('\r').next().unwrap_or_default(), MAX_LINE_BYTES))
 }
 
 pub fn format_item(item: &FailedItem) -> String {
@@ -325,6 +325,8 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         // `rerun` would not notice that a fix has made the other results stale.
         let options = [&["--resume"], &options[..]].concat().join(" ");
         explanation.notes.push(format!("To continue, repeat the command with {options}."));
+    } else if find_manifests(&snapshot.job).is_some_and(|paths| paths.is_empty()) {
+        explanation.notes.push("To try again, repeat the `piecework run` command.".into());
     } else {
         let name = snapshot.name();
         let arguments = [&["rerun", &name, "--failed"], &options[..]].concat();

@@ -23,6 +23,7 @@
 //! ```
 
 mod blocker;
+mod containers;
 mod cron_job;
 mod explanation;
 mod failures;
@@ -52,6 +53,7 @@ mod waiting;
 mod webhook;
 
 pub use blocker::{Blocker, Cause};
+pub use containers::{ContainerConcern, ContainerExcerpt};
 pub use cron_job::{CronJobExplanation, CronJobSnapshot};
 pub use explanation::{Explanation, FailedItem, FailureSummary, RerunHint, StateReason};
 pub use failures::MAX_LOG_LINES;
@@ -96,6 +98,7 @@ pub fn explain(snapshot: &JobSnapshot) -> Explanation {
         explanation.notes.push(note);
         explanation.commands.extend(commands);
     }
+    containers::explain(snapshot, &mut explanation);
     failures::explain(snapshot, &mut explanation);
     if !snapshot.unreadable.is_empty() {
         explanation.notes.push(format!("Could not read {}.", snapshot.unreadable.join(", ")));

@@ -1,7 +1,8 @@
 //! Finds the time of the next retry.
 //!
 //! The Job controller keeps its back-off in memory, so its computation is repeated here on the
-//! Pods. The result is too late after a controller restart or with a lower `--job-backoff-cap`.
+//! Pods. The result is too late after a controller restart or with a lower `--job-backoff-cap`
+//! that the snapshot does not know.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -55,7 +56,9 @@ fn find_backoff(snapshot: &JobSnapshot) -> Option<(String, Timestamp)> {
         let items = count(waiting as u64, "item");
         return Some((format!("{items} will run again"), ledger.find_next_retry()?));
     }
-    let settings = backoff::resolve_settings(job, &Settings::default());
+    let mut settings = Settings::default();
+    settings.backoff_cap = snapshot.backoff_cap.unwrap_or(settings.backoff_cap);
+    let settings = backoff::resolve_settings(job, &settings);
     let has_failed = |pod: &Pod| pods::phase(pod) == "Failed";
     let mut all: Vec<&Pod> = snapshot.pods.iter().collect();
     if let Some(limit) = spec.backoff_limit_per_index {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     batch::v1::{Job, JobCondition},
     core::v1::{Event, Namespace, Node, Pod, ResourceQuota},
@@ -16,7 +16,9 @@ use piecework_batch_api::{
 };
 use piecework_reconcile::job::conditions;
 
-use crate::{WebhookSource, kueue::QueueEntry, queue::QueueView, scheduling, text};
+use crate::{
+    ContainerExcerpt, WebhookSource, kueue::QueueEntry, queue::QueueView, scheduling, text,
+};
 
 /// What is known about a Job. Only `job` and `now` are required.
 #[derive(Debug, Clone, Default)]
@@ -48,6 +50,10 @@ pub struct JobSnapshot {
     pub record: Option<JobRecord>,
     /// From the history API or [`group_pod_failures`](crate::group_pod_failures).
     pub failures: Vec<FailureGroup>,
+    /// A running init container, and the service Pods beside the Job.
+    pub containers: Vec<ContainerExcerpt>,
+    /// The server's `--job-backoff-cap`, if known.
+    pub backoff_cap: Option<SignedDuration>,
     /// The input lines of at least the listed failed items, by index.
     pub inputs: BTreeMap<u32, String>,
     /// The items that have succeeded, but whose output is gone.

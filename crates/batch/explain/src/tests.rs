@@ -4,6 +4,7 @@
 use piecework_batch_api::{
     extensions::COMMAND_ANNOTATION,
     items::{INPUTS_ANNOTATION, PARAMETERS_ANNOTATION},
+    sweep::MANIFESTS_ANNOTATION,
 };
 use piecework_codec::{Codec, from_value};
 use serde_json::{Value, json};
@@ -505,4 +506,76 @@ fn an_item_that_awaited_a_retry_is_counted_once() {
     };
     snapshot.failures.push(group);
     assert!(explain(&snapshot).to_string().contains("7 items did not start or finish"));
+}
+
+fn explain_containers(manifests: Option<&str>, excerpts: Vec<ContainerExcerpt>) -> String {
+    let mut snapshot = build_snapshot(&json!({"status": failed("BackoffLimitExceeded")}));
+    let annotation = manifests.map(|paths| (MANIFESTS_ANNOTATION.into(), paths.into()));
+    snapshot.job.metadata.annotations = Some(annotation.into_iter().collect());
+    snapshot.containers = excerpts;
+    snapshot.containers.iter_mut().for_each(|one| one.last_lines = vec!["\x1b[1mlast".into()]);
+    explain(&snapshot).to_string()
+}
+
+fn inspect_service(pod: Value) -> Vec<ContainerExcerpt> {
+    Vec::from_iter(ContainerExcerpt::from_service_pod(&from_value(pod).unwrap()))
+}
+
+#[test]
+fn shows_the_last_lines_only_of_services_that_have_a_problem() {
+    let unready = pod("Running", json!({"running": {"startedAt": EARLIER}}));
+    let text = explain_containers(Some("[]"), inspect_service(unready.clone()));
+    assert!(text.contains("container c of pod/p is not ready\n    | last\n"), "{text}");
+    assert!(text.contains("Try: piecework logs pod/p -c c\n"), "{text}");
+
+    let mut ready = unready;
+    ready["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+    let text = explain_containers(Some("[]"), inspect_service(ready.clone()));
+    assert!(text.contains("Try: piecework logs pod/p\n") && !text.contains("| last"), "{text}");
+
+    let mut restarted = ready;
+    restarted["status"]["containerStatuses"][0]["restartCount"] = json!(1);
+    restarted["status"]["containerStatuses"][0]["lastState"] = exited(3);
+    let text = explain_containers(Some("[]"), inspect_service(restarted));
+    assert!(text.contains("pod/p exited with code 3 (Error)\n    | last\n"), "{text}");
+}
+
+#[test]
+fn suggests_no_service_log_that_is_missing_after_the_run() {
+    let text = explain_containers(Some("[]"), inspect_service(waiting("ErrImagePull", "m")));
+    assert!(text.contains("is not ready (ErrImagePull)") && !text.contains("logs pod"), "{text}");
+    let on_server = pod("Running", json!({"running": {"startedAt": EARLIER}}));
+    let text = explain_containers(None, inspect_service(on_server));
+    assert!(text.contains("is not ready") && !text.contains("logs pod"), "{text}");
+}
+
+#[test]
+fn suggests_a_rerun_only_if_it_can_get_the_other_objects() {
+    assert!(explain_containers(Some(r#"["/k8s"]"#), vec![]).contains("piecework rerun j --failed"));
+    let text = explain_containers(Some("[]"), vec![]);
+    assert!(text.contains("repeat the `piecework run`") && !text.contains("rerun"), "{text}");
+}
+
+#[test]
+fn names_a_running_init_container_but_no_sidecar() {
+    let mut starting = waiting("PodInitializing", "");
+    starting["spec"]["initContainers"] = json!([{"name": "wait"}]);
+    starting["status"]["initContainerStatuses"] =
+        json!([{"name": "wait", "state": {"running": {"startedAt": EARLIER}}}]);
+    let mut snapshot = build_snapshot(&json!({"pods": [starting]}));
+    snapshot.containers.extend(ContainerExcerpt::from_job_pod(&snapshot.pods[0]));
+    let text = explain(&snapshot).to_string();
+    assert!(text.contains("init container wait of pod/p is still running after 4s"), "{text}");
+    assert!(text.contains("Try: piecework logs pod/p -c wait\n"), "{text}");
+
+    starting["spec"]["initContainers"][0]["restartPolicy"] = json!("Always");
+    assert!(ContainerExcerpt::from_job_pod(&from_value(starting).unwrap()).is_none());
+}
+
+#[test]
+fn next_retry_honours_the_cap_of_the_server() {
+    let input = json!({"spec": {"backoffLimit": 6}, "pods": [pod("Failed", exited(1))]});
+    let backoff_cap = Some(jiff::SignedDuration::from_secs(5));
+    let text = explain(&JobSnapshot { backoff_cap, ..build_snapshot(&input) }).to_string();
+    assert!(text.contains("next retry in 1s"), "{text}");
 }

@@ -58,7 +58,8 @@ pub(crate) fn main_container_mut(job: &mut Job) -> &mut Container {
     &mut containers[0]
 }
 
-pub(crate) fn set_annotation(job: &mut Job, key: &str, value: impl Into<String>) {
+/// Adds or replaces an annotation.
+pub fn set_annotation(job: &mut Job, key: &str, value: impl Into<String>) {
     job.metadata.annotations.get_or_insert_default().insert(key.into(), value.into());
 }
 

@@ -31,6 +31,7 @@ pub mod rerun;
 pub mod results;
 pub mod resume;
 pub mod scheduled_runs;
+pub mod service_pods;
 pub mod source;
 pub mod status;
 pub mod steering;

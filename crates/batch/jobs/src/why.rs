@@ -14,9 +14,9 @@ use piecework_api::{
 };
 use piecework_batch_api::{
     extensions::JobExtensions,
-    history::{Attempt, FailureGroup, JobRecord},
+    history::{Attempt, ContainerRole, FailureGroup, JobRecord},
     items::{ItemIndexes, ItemRules, Parameters},
-    sweep::Continuation,
+    sweep::{Continuation, find_manifests},
 };
 use piecework_client::{
     clock::Clock,
@@ -25,8 +25,8 @@ use piecework_client::{
 };
 use piecework_codec::Codec;
 use piecework_explain::{
-    CronJobSnapshot, JobSnapshot, MAX_LOG_LINES, STORING_REASONS, WebhookSource,
-    group_pod_failures, needs_pods,
+    ContainerConcern, ContainerExcerpt, CronJobSnapshot, JobSnapshot, MAX_LOG_LINES,
+    STORING_REASONS, WebhookSource, group_pod_failures, needs_pods,
     queue::{PLACED_PODS, QueueBuilder, QueueView},
     text::count,
 };
@@ -43,6 +43,7 @@ use crate::{
     },
     queue::fetch_holdings,
     requests,
+    service_pods::{self, ALL_SERVICES},
     source::{Chunk, InputLookup, JobSource, Patience, ReadOptions, Stage},
     sweep::{Sweep, SweepPart},
 };
@@ -128,8 +129,9 @@ pub async fn read_details(
     let namespace = &snapshot.job.metadata.namespace.clone().unwrap_or_default();
     let mut reader = SnapshotReader { client, namespace, snapshot };
     reader.read_dependencies().await;
-    let has_failures = match history.zip(reader.snapshot.record.clone()) {
-        Some((history, record)) => reader.read_history(&history, &record).await.is_some(),
+    let recorded = history.zip(reader.snapshot.record.clone());
+    let has_failures = match &recorded {
+        Some((history, record)) => reader.read_history(history, record).await.is_some(),
         None => false,
     };
     if !reader.snapshot.is_archived {
@@ -147,6 +149,14 @@ pub async fn read_details(
         if !has_failures {
             reader.read_pod_failures().await;
         }
+        let init = reader.snapshot.pods.iter().find_map(ContainerExcerpt::from_job_pod);
+        reader.add_containers(Vec::from_iter(init)).await;
+    }
+    if find_manifests(&reader.snapshot.job).is_some() {
+        match recorded.filter(|_| reader.snapshot.is_archived) {
+            Some((history, record)) => reader.read_recorded_services(&history, &record).await,
+            None => reader.read_services(&[ALL_SERVICES.into()]).await,
+        }
     }
     if Continuation::from_job(&reader.snapshot.job).count_other_items() > 0 {
         let result = reader.read_earlier_runs().await;
@@ -154,6 +164,21 @@ pub async fn read_details(
     }
     reader.read_capacity().await;
     JobSnapshot { now: clock.now(), ..reader.snapshot }
+}
+
+/// Adds the service Pods that match any of the label `selectors`. The snapshot of a local run's Job
+/// already has them.
+pub async fn add_services(
+    client: &ApiClient,
+    snapshot: JobSnapshot,
+    selectors: &[String],
+) -> JobSnapshot {
+    let namespace = &snapshot.job.metadata.namespace.clone().unwrap_or_default();
+    let mut reader = SnapshotReader { client, namespace, snapshot };
+    if find_manifests(&reader.snapshot.job).is_none() {
+        reader.read_services(selectors).await;
+    }
+    reader.snapshot
 }
 
 /// Reduces the failures of an earlier run to its part, in the indexes of the sweep.
@@ -395,12 +420,48 @@ impl SnapshotReader<'_> {
                 self.snapshot.inputs.extend(line.map(|line| (index, line)));
             }
             if group.example.exit_code.is_some() {
-                let lines = tokio::time::timeout(WHY_LOG_TIMEOUT, self.read_log(&group.example));
-                let lines = lines.await.unwrap_or_else(|_| Err(Failure::usage("timed out")));
-                group.last_lines = self.note_failure("logs", lines).unwrap_or_default();
+                group.last_lines = self.read_last_lines(&group.example).await;
             }
         }
         self.snapshot.failures = failures;
+    }
+
+    async fn read_services(&mut self, selectors: &[String]) {
+        let mut excerpts = Vec::new();
+        for selector in selectors {
+            let pods = service_pods::list(self.client, self.namespace, selector).await;
+            let pods = self.note_failure("the service Pods", pods).unwrap_or_default();
+            excerpts.extend(pods.iter().filter_map(|pod| ContainerExcerpt::from_service_pod(pod)));
+        }
+        self.add_containers(excerpts).await;
+    }
+
+    /// A run stops its services last, so their attempts are the newest.
+    async fn read_recorded_services(&mut self, history: &HistoryClient, record: &JobRecord) {
+        let filter = AttemptFilter::default();
+        let page = history.list_newest_attempts(record, &filter, WHY_MAX_EXAMPLES).await;
+        let entries = self.note_failure("the history", page).unwrap_or_default().items;
+        let attempts = entries.into_iter().map(|entry| entry.attempt);
+        let services = attempts.filter(|attempt| attempt.container_role == ContainerRole::Service);
+        let excerpts = services.map(|one| ContainerExcerpt::new(ContainerConcern::ServiceRan, one));
+        self.snapshot.containers.extend(excerpts);
+    }
+
+    /// Adds the most important of `excerpts`, with the last lines of those that show a problem.
+    async fn add_containers(&mut self, mut excerpts: Vec<ContainerExcerpt>) {
+        excerpts.sort_by_key(|excerpt| excerpt.concern);
+        for mut excerpt in excerpts.into_iter().take(WHY_MAX_EXAMPLES) {
+            if excerpt.has_log() && excerpt.concern != ContainerConcern::ServiceRan {
+                excerpt.last_lines = self.read_last_lines(&excerpt.attempt).await;
+            }
+            self.snapshot.containers.push(excerpt);
+        }
+    }
+
+    async fn read_last_lines(&mut self, attempt: &Attempt) -> Vec<String> {
+        let lines = tokio::time::timeout(WHY_LOG_TIMEOUT, self.read_log(attempt)).await;
+        let lines = lines.unwrap_or_else(|_| Err(Failure::usage("timed out")));
+        self.note_failure("logs", lines).unwrap_or_default()
     }
 
     async fn read_log(&self, attempt: &Attempt) -> Result<Vec<String>, Failure> {
@@ -409,7 +470,8 @@ impl SnapshotReader<'_> {
             JobSource::open(&client, None, &self.snapshot.job, false, Patience::None).await?;
         let tail_lines = Some(MAX_LOG_LINES);
         let options = ReadOptions { merges_streams: true, tail_lines, ..ReadOptions::default() };
-        let mut output = source.read_output(attempt.clone().into(), Stage::Finished, options);
+        let stage = if attempt.exit_code.is_some() { Stage::Finished } else { Stage::Running };
+        let mut output = source.read_output(attempt.clone().into(), stage, options);
         let mut bytes = Vec::new();
         while bytes.len() < MAX_LOG_LINE_BYTES
             && let Some(chunk) = output.next().await

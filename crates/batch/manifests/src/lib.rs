@@ -10,6 +10,7 @@ pub mod adapt;
 pub mod apply;
 mod bare_pods;
 pub mod check;
+mod companions;
 mod data_usage;
 pub mod definitions;
 pub mod detached;

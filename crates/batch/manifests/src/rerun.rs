@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_batch_api::{files::UPLOAD_ANNOTATION, items::INPUTS_LABEL};
+use piecework_batch_api::{files::UPLOAD_ANNOTATION, sweep::find_manifests};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     authorship::find_other_user,
@@ -28,15 +28,16 @@ use piecework_jobs::{
 use serde_json::Value;
 
 use crate::{
+    companions::{CompanionFiles, is_companion},
     definitions,
     foreign::{may_be_defined_work, may_be_work},
     read::{read_all, read_on_thread},
     workload::Workload,
 };
 
-/// Builds a rerun with the objects in `files`, except those that are work. Reports a note and
-/// returns `None` if no item is left. If the Job is another user's, this removes the caller from
-/// `request`.
+/// Builds a rerun with the objects in `files`, except those that are work. On a temporary server,
+/// the default is the files of the earlier run. Reports a note and returns `None` if no item is
+/// left. If the Job is another user's, this removes the caller from `request`.
 ///
 /// # Errors
 ///
@@ -45,7 +46,7 @@ use crate::{
 pub async fn prepare(
     client: &ApiClient,
     spec: &RerunSpec,
-    files: Vec<String>,
+    mut files: Vec<String>,
     request: &mut SubmitRequest,
 ) -> Result<Option<Workload>, Failure> {
     let sweep = Sweep::find(client, &request.namespace, &spec.job).await?.advance().await?;
@@ -62,7 +63,14 @@ pub async fn prepare(
     let grid = read_on_thread(move || Grid::load(&sources, &read_file)).await?;
     let Some(rerun) = plan(&sweep, spec, grid, caller).await? else { return Ok(None) };
     let Rerun { manifest: mut job, inputs, options } = rerun;
-    let mut objects = read_supplied(client.clone(), files).await?;
+    if files.is_empty() && request.is_ephemeral_server {
+        files = find_manifests(&sweep.newest.job).unwrap_or_default();
+        if !files.is_empty() {
+            client.inform(&format!("reading the other objects from {} again", files.join(", ")));
+        }
+    }
+    let mut objects = read_supplied(client.clone(), files.clone()).await?;
+    let companion_files = CompanionFiles::new(&files, objects.iter());
     if request.is_ephemeral_server {
         let missing = references::find_missing(&job, &objects);
         if !missing.is_empty() {
@@ -97,6 +105,7 @@ pub async fn prepare(
     let name = sweep.name().to_owned();
     Ok(Some(Workload {
         upload,
+        companion_files,
         base: Some(SweepBase { name, newest: Some(sweep.newest), ..SweepBase::default() }),
         gpus: options.as_ref().unwrap_or(&spec.changes).execution.gpus.clone(),
         ..Workload::from_objects(objects, options.is_some())
@@ -147,9 +156,7 @@ async fn read_supplied(client: ApiClient, files: Vec<String>) -> Result<Vec<Valu
         return Ok(Vec::new());
     }
     let mut objects = read_on_thread(move || read_all(&files, client.reporter())).await?;
-    objects.retain(|object| {
-        object["apiVersion"] != "batch/v1" && object["metadata"]["labels"][INPUTS_LABEL].is_null()
-    });
+    objects.retain(is_companion);
     let is_operator_work =
         |object: &Value| match objects.iter().rfind(|other| definitions::defines(other, object)) {
             Some(definition) => may_be_defined_work(object, definition),

@@ -15,7 +15,7 @@ use k8s_openapi::api::{
 use kube::ResourceExt;
 use piecework_batch_api::{
     items::batch::{BATCH_ANNOTATION, find_conflicts},
-    sweep::find_original_uid,
+    sweep::{MANIFESTS_ANNOTATION, find_original_uid},
 };
 use piecework_client::{
     path::cluster_path,
@@ -25,6 +25,7 @@ use piecework_client::{
 };
 use piecework_explain::text::{count, format_command};
 use piecework_jobs::{
+    access::set_annotation,
     authorship::find_other_user,
     build::{host, notice::find_own, portability, rerun::format_name, schedule::Schedule},
     caller::Caller,
@@ -34,7 +35,7 @@ use piecework_jobs::{
     limits::CLEANUP_TIMEOUT,
     manifest::{read_job, write_job},
     requests::decode,
-    resume,
+    resume, service_pods,
     submit::{
         capacity,
         created::{self, CreatedJob, delete},
@@ -121,6 +122,7 @@ impl<'a> Submission<'a> {
         workload: &mut Workload,
         reporter: &dyn Reporter,
     ) -> Result<Self, RunError> {
+        let manifests = workload.companion_files.find_paths(workload.objects());
         let Workload {
             documents,
             is_generated,
@@ -168,6 +170,9 @@ impl<'a> Submission<'a> {
             if let Some(mut typed) = read_job(job) {
                 if is_manifest {
                     portability::forget_options(&mut typed);
+                }
+                if let Some(paths) = manifests.as_ref().filter(|_| request.is_ephemeral_server) {
+                    set_annotation(&mut typed, MANIFESTS_ANNOTATION, json!(paths).to_string());
                 }
                 if request.detach && reads_stdin(&typed) {
                     return Err(RunError::rejected(
@@ -287,6 +292,13 @@ impl<'a> Submission<'a> {
     /// Fails if one of them fails or does not end in time.
     pub async fn wait_for_bare_pods(&self, reporter: &dyn Reporter) -> Result<(), Failure> {
         bare_pods::wait(self.client, &self.bare_pods, reporter).await
+    }
+
+    /// Makes the history of a local run keep the logs of the Pods beside its Jobs.
+    pub async fn keep_service_logs(&self, reporter: &dyn Reporter) {
+        if let Err(failure) = service_pods::keep_logs(self.client, &self.all_jobs).await {
+            reporter.report(&format!("Warning: cannot keep the logs of the services: {failure}"));
+        }
     }
 
     async fn apply(

@@ -39,6 +39,7 @@ use serde_json::Value;
 
 use crate::{
     adapt::{devices, versions::is_built_in},
+    companions::CompanionFiles,
     definitions::is_custom,
     document::Document,
     error::{COMPLETE, RunError},
@@ -90,6 +91,8 @@ pub struct Workload {
     pub(crate) cron_jobs: Vec<Document>,
     /// What the hooks would lack under Helm, which does not see the edits of a run.
     pub(crate) hook_report: Report,
+    /// Where the objects other than Jobs came from.
+    pub(crate) companion_files: CompanionFiles,
     /// Set if the Job was built from this process's command line.
     pub(crate) is_generated: bool,
     /// The options of that command line that gave its items.
@@ -283,6 +286,9 @@ impl Workload {
         let report =
             |notes: Vec<String>| notes.iter().for_each(|note| reporter.report(&neutralize(note)));
         let mut documents = read(files, options.recursive, reporter)?;
+        // A rerun reads no subdirectories.
+        let sources = if options.recursive { &[] } else { files };
+        let companion_files = CompanionFiles::new(sources, documents.iter().map(|d| &d.object));
         report(variables::fill(&mut documents, &options.variables)?);
         let Selection { mut documents, cron_jobs, alternatives, notes, skipped_hooks } =
             selection::select(documents, &options.filter.fill(&options.variables))?;
@@ -322,7 +328,7 @@ impl Workload {
         let mut hook_report = Report::default();
         let chart = [documents.clone(), skipped_hooks].concat();
         hook_report.add(&chart, &stages::hook_needs::find_unmet(&chart)?, &[]);
-        Ok(Self { documents, cron_jobs, hook_report, ..Self::default() })
+        Ok(Self { documents, cron_jobs, hook_report, companion_files, ..Self::default() })
     }
 
     /// Returns the Job if it has a name and is the only object apart from its inputs.

@@ -109,6 +109,7 @@ pub async fn submit_and_follow(
             report.exit_code
         });
     }
+    submission.keep_service_logs(progress).await;
     // The caller removes the remaining containers together with the server.
     if is_blocked {
         return code;
@@ -174,6 +175,7 @@ async fn follow_jobs(
         });
     }
     let mut follower = follow::JobFollower::new(context, request, jobs);
+    follower.service_selectors = submission.services.list_selectors();
     let can_detach =
         !request.submit.is_ephemeral_server && !jobs.iter().any(|job| reads_stdin(&job.job));
     let mut stdin = StdinForwarder::start(context, request, jobs);
@@ -196,9 +198,10 @@ async fn follow_jobs(
             let follower = Some(follower);
             return Ok(interrupt::stop(context, jobs, follower, signal, interrupts, progress).await);
         }
-        result = follower.follow_until_finished(progress) => result,
+        result = follower.follow_until_finished(context, progress) => result,
         failure = broken_dependency => {
             let code = report_failure(progress, &failure);
+            follower.suggest_service_logs(context, progress).await;
             submission.roll_back(progress).await;
             follower.salvage_files(interrupts.next(), progress).await;
             follower.report_files(progress);

@@ -12,6 +12,7 @@ use k8s_openapi::api::{
 use kube::ResourceExt;
 use piecework_api::{
     duration::format_human,
+    pod::container_statuses,
     reserved::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON},
 };
 use piecework_batch_api::{
@@ -19,7 +20,7 @@ use piecework_batch_api::{
     extensions::{DEPENDENCIES_MET_CONDITION, Notice},
     history::JobOutcome,
     launcher,
-    sweep::{Continuation, SweepStatus},
+    sweep::{Continuation, SweepStatus, find_manifests},
     team::WAITING_FOR_ACCOUNT_REASON,
 };
 use piecework_client::{
@@ -27,7 +28,8 @@ use piecework_client::{
     untyped::{ApiClient, Failure, Reporter},
 };
 use piecework_explain::{
-    Cause, describe_operator_hold, describe_unready_nodes,
+    Cause, Explanation, JobSnapshot, JobState, describe_operator_hold, describe_unready_nodes,
+    explain,
     startup::find_pod_blocker,
     text::{format_command, neutralize, quote},
 };
@@ -58,6 +60,7 @@ use piecework_jobs::{
     },
     sweep::add_archived_successes,
     watch::Update,
+    why::add_services,
 };
 use piecework_logs::Stream as OutputStream;
 use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
@@ -66,7 +69,7 @@ use tokio::time::{sleep, timeout};
 use super::{RunRequest, files::RunFiles, progress::Progress};
 use crate::{
     Context,
-    commands::why::explain_job,
+    commands::why::read_job,
     limits::{INTERRUPTED_OUTPUT_TIMEOUT, LOG_BATCH_CHUNKS, MAX_STARTUP_NOTICES},
 };
 
@@ -77,6 +80,16 @@ const IMAGE_HINT: &str = "waiting for an image: check its name and registry, or 
      image import`; press Ctrl-C to cancel";
 const SUSPENDED_HINT: &str =
     "is suspended: waiting until spec.suspend is false; resume the Job, or press Ctrl-C to cancel";
+const RETRY_HINT: &str = "To stop waiting, press Ctrl-C. To run without retries, give `piecework \
+     run` the option --set job:spec.backoffLimit=0";
+
+/// How far a Job is with the report of its first failed attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstFailure {
+    None,
+    Due,
+    Reported,
+}
 
 struct FollowedJob {
     created: CreatedJob,
@@ -89,6 +102,7 @@ struct FollowedJob {
     pods: BTreeSet<String>,
     images: ImageVersions,
     files: Option<RunFiles>,
+    first_failure: FirstFailure,
 }
 
 impl FollowedJob {
@@ -96,6 +110,13 @@ impl FollowedJob {
     fn is_complete(&self) -> bool {
         let continuation = Continuation::from_job(&self.job);
         self.outcome.is_some_and(|own| continuation.combine_outcome(own) == JobOutcome::Complete)
+    }
+
+    /// A command's user has chosen its retries, and gets other advice about early failures.
+    fn note_failure(&mut self) {
+        if self.first_failure == FirstFailure::None && !is_command_job(&self.job) {
+            self.first_failure = FirstFailure::Due;
+        }
     }
 
     fn note_image(&mut self, pod: &Pod) {
@@ -114,6 +135,8 @@ pub struct JobFollower {
     is_output_incomplete: bool,
     /// The inputs or indexes of the items that were running when their Job ended.
     pub stopped_items: Vec<String>,
+    /// The label selectors of the services beside the Jobs.
+    pub service_selectors: Vec<String>,
     /// Why no item can start, if a command's image lacks its program.
     missing_program: Option<String>,
     /// The notices that were already printed, as pairs of Job position and deduplication key.
@@ -138,6 +161,7 @@ impl JobFollower {
                     pods: BTreeSet::new(),
                     images: ImageVersions::default(),
                     files: RunFiles::start(&context.client, request, created),
+                    first_failure: FirstFailure::None,
                 })
                 .collect(),
             changes: watch_jobs(&context.client, jobs),
@@ -152,6 +176,7 @@ impl JobFollower {
             is_interactive: context.terminal.interactive,
             is_output_incomplete: false,
             stopped_items: Vec::new(),
+            service_selectors: Vec::new(),
             missing_program: None,
             reported: BTreeSet::new(),
             should_report_nodes: false,
@@ -161,7 +186,11 @@ impl JobFollower {
     }
 
     /// Prints progress and logs until every Job has an outcome, or a sweep's program is missing.
-    pub async fn follow_until_finished(&mut self, progress: &mut Progress) -> Result<(), Failure> {
+    pub async fn follow_until_finished(
+        &mut self,
+        context: &Context,
+        progress: &mut Progress,
+    ) -> Result<(), Failure> {
         let mut chunks = 0;
         if self.jobs.iter().any(|job| reads_stdin(&job.job)) {
             self.hide_spinner(progress);
@@ -175,6 +204,12 @@ impl JobFollower {
                 let notes = describe_unready_nodes(nodes.iter().flatten().map(|node| &**node));
                 notes.iter().for_each(|note| progress.inform(note));
                 self.should_report_nodes = false;
+            }
+            if let Some(index) =
+                self.jobs.iter().position(|job| job.first_failure == FirstFailure::Due)
+            {
+                self.jobs[index].first_failure = FirstFailure::Reported;
+                self.report_first_failure(context, &self.jobs[index], progress).await;
             }
             // Keep a noisy container from starving status updates.
             let changes_due = chunks >= LOG_BATCH_CHUNKS;
@@ -202,6 +237,22 @@ impl JobFollower {
             }
         }
         Ok(())
+    }
+
+    /// Explains a Job that will be retried, which can take many minutes.
+    async fn report_first_failure(
+        &self,
+        context: &Context,
+        job: &FollowedJob,
+        progress: &Progress,
+    ) {
+        if job.outcome.is_none()
+            && let Some(explanation) = self.explain(context, job).await
+            && matches!(explanation.state, JobState::Waiting | JobState::Running)
+            && !explanation.failures.is_empty()
+        {
+            progress.inform(&format!("{explanation}{RETRY_HINT}"));
+        }
     }
 
     fn has_read_everything(&self) -> bool {
@@ -278,6 +329,9 @@ impl JobFollower {
                 if let Some(current) = change.into_existing().into_iter().find(is_same) {
                     job.outcome = determine_outcome(&current).map(|(outcome, _)| outcome);
                     job.job = current;
+                    if job_status(&job.job).failed > Some(0) {
+                        job.note_failure();
+                    }
                 } else if is_deleted && job.outcome.is_none() {
                     job.outcome = Some(JobOutcome::Interrupted);
                 }
@@ -385,6 +439,11 @@ impl JobFollower {
         if owns(&self.jobs[index].job, pod) {
             self.jobs[index].note_image(pod);
             self.jobs[index].pods.extend(pod.uid());
+            let mut waits =
+                container_statuses(pod).filter_map(|one| one.state.as_ref()?.waiting.as_ref());
+            if waits.any(|wait| wait.reason.as_deref() == Some("CrashLoopBackOff")) {
+                self.jobs[index].note_failure();
+            }
             self.report_startup_problems(index, pod, progress);
             self.report_false_success(index, pod, progress);
         }
@@ -590,7 +649,8 @@ impl JobFollower {
             let flags = self.format_server_flags(&object.namespace);
             let sweep = SweepStatus::from_job(&job, JobOutcome::Interrupted);
             let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
-            let advice = match self.request.resumes {
+            let lacks_objects = find_manifests(&job).is_some_and(|paths| paths.is_empty());
+            let advice = match self.request.resumes || lacks_objects {
                 true => "repeat this command".to_owned(),
                 false => format!("piecework rerun {} --failed{flags}", sweep.name),
             };
@@ -608,8 +668,31 @@ impl JobFollower {
         self.request.server_flags.to_arguments(flag)
     }
 
-    async fn summarize(&self, context: &Context, job: &FollowedJob) -> String {
+    /// Prints the commands that show the logs of the services, after one has ended the run.
+    pub async fn suggest_service_logs(&self, context: &Context, progress: &Progress) {
+        if let Some(job) = self.jobs.last().filter(|job| find_manifests(&job.job).is_some())
+            && self.request.scratch_history.is_none()
+            && let Some(explanation) = self.explain(context, job).await
+            && !explanation.commands.is_empty()
+        {
+            progress.print_note(&format!("Try: {}", explanation.commands.join("\n     ")));
+        }
+    }
+
+    /// Returns `None` if the server does not answer in time.
+    async fn explain(&self, context: &Context, job: &FollowedJob) -> Option<Explanation> {
         let object = &job.created.object;
+        let arguments = self.format_server_flags(&object.namespace);
+        let reading = async {
+            let snapshot =
+                read_job(context, &object.namespace, &object.name, &arguments).await.ok()?;
+            Some(add_services(&self.client, snapshot, &self.service_selectors).await)
+        };
+        let snapshot = timeout(CLEANUP_TIMEOUT, Box::pin(reading)).await.ok()??;
+        Some(explain(&JobSnapshot { backoff_cap: self.request.backoff_cap, ..snapshot }))
+    }
+
+    async fn summarize(&self, context: &Context, job: &FollowedJob) -> String {
         let title = job.created.format_title();
         match determine_outcome(&job.job) {
             Some(_) if job.is_complete() => {
@@ -622,13 +705,14 @@ impl JobFollower {
             Some((_, condition)) => {
                 let [reason, message] = [&condition.reason, &condition.message]
                     .map(|text| text.as_deref().unwrap_or_default());
-                let namespace = object.namespace.as_str();
-                let arguments = self.format_server_flags(namespace);
-                let explaining = explain_job(context, namespace, &object.name, &arguments);
-                match timeout(CLEANUP_TIMEOUT, explaining).await {
-                    Ok(Ok(explanation)) => explanation.to_string(),
-                    _ => format!("{title} failed: {reason}: {message}"),
+                let Some(mut explanation) = self.explain(context, job).await else {
+                    return format!("{title} failed: {reason}: {message}");
+                };
+                // Without a history, no command finds the Job after the run.
+                if self.request.scratch_history.is_some() {
+                    explanation.commands.clear();
                 }
+                explanation.to_string()
             }
             _ => format!("{title} was deleted before it finished"),
         }

@@ -22,6 +22,7 @@ use std::{
 
 use execute::submit_and_follow;
 use futures::{Stream, StreamExt, future::LocalBoxFuture, stream};
+use jiff::SignedDuration;
 use nix::sys::signal::Signal;
 use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
 use piecework_jobs::{output::reader::OutputOrder, submit::request::SubmitRequest};
@@ -90,6 +91,8 @@ pub struct RunRequest {
     pub prints_json: bool,
     /// Set if the server's history ends with the run, so that nothing can be rerun.
     pub scratch_history: Option<Arc<ScratchHistory>>,
+    /// The `--job-backoff-cap` of a temporary server.
+    pub backoff_cap: Option<SignedDuration>,
     /// The directory of `--upload`, to which collected files return.
     pub upload: Option<PathBuf>,
     /// A client that can upgrade its connection, to forward standard input. Unset if the Job reads

@@ -21,8 +21,8 @@ use piecework_batch_api::{
     launcher::{self, CHECKSUM_VARIABLE, Launcher},
     run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
     sweep::{
-        COMMAND_LINE_ANNOTATION, DEPENDS_ON_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION,
-        SWEEP_ANNOTATION,
+        COMMAND_LINE_ANNOTATION, DEPENDS_ON_ANNOTATION, DIRECTORY_ANNOTATION, MANIFESTS_ANNOTATION,
+        OPTIONS_ANNOTATION, SWEEP_ANNOTATION,
     },
     team::ACCOUNT_ANNOTATION,
     transfer::{BUCKET_ANNOTATION, find_bucket},
@@ -115,11 +115,17 @@ pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
     }
 }
 
-/// Removes the record of how a command was typed, which an edit of its manifest makes wrong.
+/// Removes the record of how a Job was started, which an edit of its manifest makes wrong.
 pub fn forget_options(job: &mut Job) {
     remove_annotations(
         job,
-        &[COMMAND_LINE_ANNOTATION, DEPENDS_ON_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION],
+        &[
+            COMMAND_LINE_ANNOTATION,
+            DEPENDS_ON_ANNOTATION,
+            DIRECTORY_ANNOTATION,
+            MANIFESTS_ANNOTATION,
+            OPTIONS_ANNOTATION,
+        ],
     );
 }
 

@@ -20,7 +20,10 @@ use piecework_batch_api::{
         steering,
     },
     run_time::DEFAULT_RUN_TIME_ANNOTATION,
-    sweep::{Continuation, DIRECTORY_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL, SWEEP_ANNOTATION},
+    sweep::{
+        Continuation, DIRECTORY_ANNOTATION, MANIFESTS_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL,
+        SWEEP_ANNOTATION,
+    },
     transfer::NEXT_RERUN_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
@@ -50,11 +53,12 @@ use crate::{
 const MAX_INDEXES_BYTES: usize = 240 << 10;
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
-const STALE_ANNOTATIONS: [&str; 13] = [
+const STALE_ANNOTATIONS: [&str; 14] = [
     ITEM_TIMEOUT_ANNOTATION,
     steering::CANCELLED_ITEMS_ANNOTATION,
     RERUN_OF_ANNOTATION,
     SWEEP_ANNOTATION,
+    MANIFESTS_ANNOTATION,
     NEXT_RERUN_ANNOTATION,
     "kubectl.kubernetes.io/last-applied-configuration",
     "batch.kubernetes.io/cronjob-scheduled-timestamp",

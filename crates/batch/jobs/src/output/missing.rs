@@ -16,14 +16,14 @@ const MAX_LIST_BYTES: usize = 1000;
 /// Returns the command that computes exactly these items of the Job's sweep again.
 pub fn suggest_rerun(client: &ApiClient, job: &Job, items: &ItemIndexes) -> String {
     let selection = runs_items_separately(job).then(|| format!(" --index {items}"));
+    let name = Continuation::from_job(job).name;
+    format!("piecework rerun {name}{}{}", selection.unwrap_or_default(), format_flags(client, job))
+}
+
+/// Returns what a suggested command must end with to find the Job.
+pub(crate) fn format_flags(client: &ApiClient, job: &Job) -> String {
     let namespace = job.namespace().filter(|name| name != client.default_namespace());
-    format!(
-        "piecework rerun {}{}{}{}",
-        Continuation::from_job(job).name,
-        selection.unwrap_or_default(),
-        namespace.map(|name| format!(" -n {name}")).unwrap_or_default(),
-        client.server_options(),
-    )
+    namespace.map(|name| format!(" -n {name}")).unwrap_or_default() + client.server_options()
 }
 
 /// What a reader could not deliver.

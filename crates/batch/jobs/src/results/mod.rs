@@ -22,7 +22,7 @@ use crate::{
     build::portability::MERGED_STREAMS_NOTE,
     fields::find_inputs,
     image::ImageVersions,
-    output::missing::MissingOutput,
+    output::missing::{MissingOutput, format_flags},
     source::{Chunk, Patience, ReadOptions, Stage},
     sweep::{Sweep, SweepJob, SweepRows, SweepRun},
 };
@@ -277,8 +277,9 @@ impl ResultReader {
         }
         if self.has_remaining && !self.sweep.newest.is_active() {
             self.missing.notes.extend(self.sweep.newest.abandonment.clone());
+            let flags = format_flags(client, &self.job);
             self.missing.notes.push(format!(
-                "try `piecework why {name}`, then `piecework rerun {name} --failed`"
+                "try `piecework why {name}{flags}`, then `piecework rerun {name} --failed{flags}`"
             ));
         }
         self.missing.ensure_empty(client, &self.job)

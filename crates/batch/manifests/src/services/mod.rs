@@ -16,7 +16,7 @@ use piecework_client::{
 };
 use piecework_jobs::submit::created::CreatedJob;
 use serde_json::Value;
-use state::{Crash, ServiceState};
+use state::{Crash, ServiceState, read_selector};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -97,6 +97,11 @@ impl Services {
     /// Returns names such as `deployment.apps/redis`.
     pub fn list_names(&self) -> impl Iterator<Item = String> {
         self.workloads.iter().map(|workload| workload.object.qualified_name())
+    }
+
+    /// Returns the label selectors of their Pods.
+    pub fn list_selectors(&self) -> Vec<String> {
+        self.workloads.iter().filter_map(|workload| read_selector(&workload.applied)).collect()
     }
 
     /// Waits until each service is ready and routable, or explains why the run goes on without it.

@@ -35,14 +35,18 @@ pub struct Crash<'a> {
     terminated: &'a Value,
 }
 
-/// Lists the Pods that match the selector of a stored workload and have its kind of controller.
-pub async fn list_pods(client: &ApiClient, workload: &Value) -> Result<Vec<Value>, Failure> {
+/// Returns the label selector of a stored workload.
+pub fn read_selector(workload: &Value) -> Option<String> {
     let selector = &workload["spec"]["selector"];
-    let selector = match text(&workload["kind"]) {
+    match text(&workload["kind"]) {
         "ReplicationController" => format_selector(&json!({"matchLabels": selector})),
         _ => format_selector(selector),
-    };
-    let query = [("labelSelector", &*selector.unwrap_or_default())];
+    }
+}
+
+/// Lists the Pods that match the selector of a stored workload and have its kind of controller.
+pub async fn list_pods(client: &ApiClient, workload: &Value) -> Result<Vec<Value>, Failure> {
+    let query = [("labelSelector", &*read_selector(workload).unwrap_or_default())];
     let (mut pods, _) = list(client, &append_query(&core_path(workload, "pods"), &query)).await?;
     // The Jobs of a chart often have the same labels as its Deployment.
     let is_owner = |owner: &Value| {

@@ -1,13 +1,18 @@
 //! The `why` command: explains a waiting or failed Job, or a CronJob.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
+use futures::TryStreamExt;
 use jiff::tz::TimeZone;
 use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
-use piecework_explain::{Explanation, JobSnapshot, explain, text::neutralize};
+use piecework_explain::{JobSnapshot, JobState, explain, text::neutralize};
 use piecework_jobs::{
-    history::parse_job,
+    history::{HistoryClient, parse_job},
+    limits::WHY_MAX_EXAMPLES,
     scheduled_runs::{self, Named, check_argument},
+    service_pods::ALL_SERVICES,
     why,
 };
 use piecework_manifests::json::format_pretty;
@@ -65,6 +70,38 @@ pub async fn why(
     context.terminal.write_result(&options.output.as_ref().map_or(text, |_| format_pretty(&object)))
 }
 
+/// Explains on stderr the newest Jobs that have failed or not finished, on a temporary server that
+/// is about to stop. No commands are suggested, because they would come too late.
+///
+/// # Errors
+///
+/// Fails if the history cannot be read.
+pub async fn report_unsuccessful(context: &Context) -> Result<(), Failure> {
+    // The history also has the Jobs that were deleted, as Helm's hooks often are.
+    let mut records = HistoryClient::on_server(&context.client).list(None, "", "");
+    let mut seen = BTreeSet::new();
+    let mut reported = 0;
+    while reported < WHY_MAX_EXAMPLES
+        && let Some(record) = records.try_next().await?
+    {
+        let sweep = record.rerun_of.unwrap_or(record.metadata.uid);
+        let is_harmless = record.outcome == JobOutcome::Complete
+            || (record.outcome == JobOutcome::Interrupted && record.totals.failed_attempts == 0);
+        if !seen.insert(sweep.clone()) || is_harmless {
+            continue;
+        }
+        let snapshot = read_job(context, &record.metadata.namespace, &sweep, &[]).await?;
+        let snapshot = why::add_services(&context.client, snapshot, &[ALL_SERVICES.into()]).await;
+        let mut explanation = explain(&snapshot);
+        explanation.commands.clear();
+        if explanation.state != JobState::Complete {
+            context.terminal.write_stderr(explanation.to_string().as_bytes());
+            reported += 1;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the explanation as text and as JSON.
 pub fn render_job(snapshot: &JobSnapshot) -> (String, Value) {
     let explanation = explain(snapshot);
@@ -119,22 +156,13 @@ async fn render_cron_job(
     Ok((explanation.to_string(), object))
 }
 
-/// Explains the sweep that a name or UID means. `arguments`, which come from
+/// Reads the sweep that a name or UID means. `arguments`, which come from
 /// [`ServerFlags::to_arguments`], are appended to the suggested commands.
 ///
 /// # Errors
 ///
 /// Fails if neither the Job nor its record can be read. Other failed requests become notes.
-pub async fn explain_job(
-    context: &Context,
-    namespace: &str,
-    name: &str,
-    arguments: &[String],
-) -> Result<Explanation, Failure> {
-    Ok(explain(&read_job(context, namespace, name, arguments).await?))
-}
-
-async fn read_job(
+pub(crate) async fn read_job(
     context: &Context,
     namespace: &str,
     name: &str,

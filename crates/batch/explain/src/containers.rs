@@ -1,0 +1,115 @@
+//! Explains a Job by containers that have no result of their own: its init containers, and those of
+//! the service Pods beside it.
+
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::pod::{container_statuses, is_ready, phase};
+use piecework_batch_api::{
+    attempts::{AttemptPhase, PodAttempt, derive_attempts, find_unfinished_init},
+    history::Attempt,
+    sweep::find_manifests,
+};
+
+use crate::{
+    Explanation, JobSnapshot, JobState, StateReason, failures::clean_log_line,
+    text::format_interval,
+};
+
+/// Why a container is of interest. The most important reason comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ContainerConcern {
+    Initializing,
+    ServiceCrashed,
+    ServiceNotReady,
+    /// The service shows no problem, but its log may still say why it refused a request.
+    ServiceRan,
+}
+
+/// A container whose log may explain a Job.
+#[derive(Debug, Clone)]
+pub struct ContainerExcerpt {
+    pub concern: ContainerConcern,
+    pub attempt: Attempt,
+    pub last_lines: Vec<String>,
+}
+
+impl ContainerExcerpt {
+    /// Creates an excerpt whose lines have yet to be read.
+    pub fn new(concern: ContainerConcern, attempt: Attempt) -> Self {
+        Self { concern, attempt, last_lines: Vec::new() }
+    }
+
+    /// Returns the init container that one of the Job's Pods is running.
+    pub fn from_job_pod(pod: &Pod) -> Option<Self> {
+        let init = find_unfinished_init(pod).filter(|init| init.phase == AttemptPhase::Running)?;
+        Some(Self::new(ContainerConcern::Initializing, init.attempt))
+    }
+
+    /// Returns the container that says most about the state of a service Pod.
+    pub fn from_service_pod(pod: &Pod) -> Option<Self> {
+        let attempts = derive_attempts(pod);
+        let is_unready = |found: &&PodAttempt| {
+            container_statuses(pod).all(|one| one.name != found.attempt.container || !one.ready)
+        };
+        let (concern, found) = match attempts.iter().rfind(|found| found.attempt.failed) {
+            Some(crash) => (ContainerConcern::ServiceCrashed, crash),
+            None if is_ready(pod) || phase(pod) == "Succeeded" => {
+                (ContainerConcern::ServiceRan, attempts.last()?)
+            }
+            None => (
+                ContainerConcern::ServiceNotReady,
+                attempts.iter().find(is_unready).or(attempts.last())?,
+            ),
+        };
+        Some(Self::new(concern, found.attempt.clone()))
+    }
+
+    /// Returns whether the container has a log.
+    pub fn has_log(&self) -> bool {
+        self.attempt.started_at.is_some()
+    }
+
+    /// Returns the reason and the message, unless nothing is wrong.
+    fn describe(&self, snapshot: &JobSnapshot) -> Option<(&'static str, String)> {
+        let Attempt { pod, container, reason, started_at, exit_code, .. } = &self.attempt;
+        let subject = format!("container {container} of pod/{pod}");
+        Some(match self.concern {
+            ContainerConcern::Initializing => {
+                let duration = format_interval((*started_at)?, snapshot.now);
+                ("Initializing", format!("init {subject} is still running after {duration}"))
+            }
+            ContainerConcern::ServiceCrashed => {
+                let code = (*exit_code)?;
+                ("ServiceCrashed", format!("{subject} exited with code {code} ({reason})"))
+            }
+            ContainerConcern::ServiceNotReady if reason.is_empty() => {
+                ("ServiceNotReady", format!("{subject} is not ready"))
+            }
+            ContainerConcern::ServiceNotReady => {
+                ("ServiceNotReady", format!("{subject} is not ready ({reason})"))
+            }
+            ContainerConcern::ServiceRan => return None,
+        })
+    }
+}
+
+pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    if explanation.state == JobState::Complete {
+        return;
+    }
+    // Only a local run keeps the logs of its services.
+    let keeps_logs = find_manifests(&snapshot.job).is_some();
+    for excerpt in &snapshot.containers {
+        let pod = format!("pod/{}", excerpt.attempt.pod);
+        let mut arguments = vec!["logs", &pod];
+        if let Some((reason, message)) = excerpt.describe(snapshot) {
+            let last_lines = excerpt.last_lines.iter().map(|line| clean_log_line(line)).collect();
+            explanation
+                .causes
+                .push(StateReason { last_lines, ..StateReason::new(reason, message) });
+            arguments.extend(["-c", &excerpt.attempt.container]);
+        }
+        if excerpt.has_log() && (keeps_logs || excerpt.concern == ContainerConcern::Initializing) {
+            explanation.suggest(snapshot.format_command(&arguments));
+        }
+    }
+}
