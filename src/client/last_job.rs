@@ -46,7 +46,5 @@ pub async fn find(flags: &ServerFlags, scope: &Scope) -> anyhow::Result<LastJob>
 }
 
 async fn search(client: kube::Client, scope: &Scope) -> anyhow::Result<Option<LastJob>> {
-    let client = ApiClient::new(client, Silent);
-    let namespace = scope.namespace.as_deref().unwrap_or(client.default_namespace());
-    Ok(last_job::find(&client, namespace).await?)
+    Ok(last_job::find(&ApiClient::new(client, Silent), scope.namespace.as_deref()).await?)
 }

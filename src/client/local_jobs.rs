@@ -3,7 +3,10 @@
 //! A submission is noted on this host because its server may be unreachable, may not be the chosen
 //! one, or may have deleted the Job by the time the name is used.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use anyhow::Context;
 use http::{Method, Request, Response, StatusCode};
@@ -70,9 +73,22 @@ impl LocalHistory {
         data_dir.join("history").is_dir().then(|| Self { data_dir: data_dir.into() })
     }
 
-    /// Looks up a name or UID. Unlike an in-process API server, this starts no threads.
+    /// Opens the archive. Unlike an in-process API server, this starts no threads.
+    pub fn open_archive(&self) -> Archive {
+        Archive::open(self.data_dir.join("history"), Retention::default())
+    }
+
+    /// Returns the namespaces in which local runs have used a name.
+    pub fn list_namespaces(&self, name: &str) -> anyhow::Result<BTreeSet<String>> {
+        let scope = Scope { namespace_uids: Some(Vec::new()), ..Scope::ALL };
+        let query = RecordQuery { name: Some(name.into()), ..RecordQuery::default() };
+        let records = self.open_archive().list_records(&scope, &query, |_| true)?.items;
+        Ok(records.into_iter().map(|record| record.metadata.namespace).collect())
+    }
+
+    /// Looks up a name or UID.
     pub fn find_job(&self, namespace: &str, reference: &str) -> anyhow::Result<Option<LocalJob>> {
-        let archive = Archive::open(self.data_dir.join("history"), Retention::default());
+        let archive = self.open_archive();
         let scope = Scope { namespace: Some(namespace.into()), ..Scope::ALL };
         let Some(mut record) = archive.find_record(&scope, reference)? else { return Ok(None) };
         let find_newest = |query: RecordQuery, filter: fn(&JobRecord) -> bool| {

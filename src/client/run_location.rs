@@ -21,6 +21,13 @@ pub fn list_runs(flags: &ServerFlags) -> Vec<LiveRun> {
     data_dir.map(|path| LiveRun::list(&path)).unwrap_or_default()
 }
 
+/// Lists the local histories that a command can see, including those of runs with `--no-history`.
+pub(super) fn list_histories(flags: &ServerFlags) -> Vec<LocalHistory> {
+    let data_dir = selection::find_data_dir(flags).filter(|_| !is_isolated(flags));
+    let shared = data_dir.as_deref().and_then(LocalHistory::open);
+    list_runs(flags).iter().filter_map(open_scratch_history).chain(shared).collect()
+}
+
 /// Builds a client for the temporary server of `run`.
 pub async fn connect(run: &LiveRun) -> anyhow::Result<kube::Client> {
     interactive::connect(load_config(&run.directory.join("kubeconfig")).await?)
@@ -80,7 +87,7 @@ async fn find_position(
 }
 
 /// A server that cannot be asked must not keep the user from a run.
-async fn may_server_have_later(
+pub(super) async fn may_server_have_later(
     flags: &ServerFlags,
     reference: &JobReference,
     local: &LocalJob,

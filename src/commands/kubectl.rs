@@ -14,6 +14,8 @@ use crate::{
         job_location::locate,
         last_job,
         local_jobs::{LocalHistory, LocalJob},
+        namespace, offline,
+        pod_location::{PodLocation, locate_pod},
         print_note,
         run_location::{self, find_run, list_runs},
         selection::{Connection, Selection},
@@ -33,13 +35,20 @@ pub async fn execute(mut verb: Verb) -> ExitCode {
             Ok(last) => {
                 print_note(&format!("Your last Job is job/{}.", last.name));
                 *job = Some(format!("job/{}", last.reference));
+                scope.namespace = scope.namespace.take().or(last.namespace);
             }
             Err(error) => return report(&verb, error).into(),
         }
     }
+    let query = verb.build_job_query();
+    if let Some(scope) = verb.find_read_scope()
+        && let Err(error) = namespace::infer(&flags, &query, scope).await
+    {
+        return report(&verb, error.into()).into();
+    }
     let mut code = 0;
-    for verb in split_among_runs(verb) {
-        code = code.max(dispatch(&verb).await.unwrap_or_else(|error| report(&verb, error)));
+    for mut verb in split_among_runs(verb) {
+        code = code.max(dispatch(&mut verb).await.unwrap_or_else(|error| report(&verb, error)));
     }
     code.into()
 }
@@ -63,7 +72,20 @@ fn split_among_runs(verb: Verb) -> Vec<Verb> {
     }
 }
 
-async fn dispatch(verb: &Verb) -> anyhow::Result<u8> {
+async fn dispatch(verb: &mut Verb) -> anyhow::Result<u8> {
+    if let Verb::Logs(logs) = verb
+        && let Some(location) = locate_pod(&logs.server, &mut logs.options).await?
+    {
+        return match location {
+            PodLocation::Run(run) => Ok(execute_on_run(verb, &run).await?.unwrap_or(FAILED)),
+            PodLocation::History(path) => {
+                let context =
+                    Context::new(offline::serve_history(&path).await?, Terminal::standard());
+                Ok(run_verb(context, verb.clone(), None).await)
+            }
+        };
+    }
+    let verb = &*verb;
     if let Some(run) = find_run(verb.server(), &verb.build_job_query()).await?
         && let Some(code) = execute_on_run(verb, &run).await?
     {

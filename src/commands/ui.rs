@@ -14,7 +14,7 @@ use crate::{
     cli::ui::UiOptions,
     client::{
         job_location::locate,
-        print_note,
+        namespace, print_note,
         run_location::{self, find_run, list_runs},
         selection::{Connection, Selection},
     },
@@ -33,7 +33,12 @@ use crate::{
 ///
 /// Fails if there is neither a server nor a history, if the Job is unknown or its name is
 /// ambiguous, or if the port is taken.
-pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> anyhow::Result<()> {
+pub async fn execute(
+    mut options: UiOptions,
+    browser: Option<BrowserLauncher>,
+) -> anyhow::Result<()> {
+    let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
+    namespace::infer(&options.server, &query, &mut options.scope).await?;
     let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
     let Source { client, mode, server, run } = Source::choose(&options, &query).await?;
     let namespace = options.scope.namespace.as_deref();

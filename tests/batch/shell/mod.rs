@@ -11,6 +11,7 @@ mod gpus;
 mod host;
 mod image;
 mod input;
+mod inspection;
 mod item_records;
 mod live_runs;
 mod messages;

@@ -94,16 +94,31 @@ impl Verb {
     ///
     /// `wait` has no default, because `wait $(piecework submit ...)` would then succeed for an earlier
     /// Job when the submission fails.
-    pub fn find_omitted_job(&mut self) -> Option<(&Scope, &mut Option<String>)> {
+    pub fn find_omitted_job(&mut self) -> Option<(&mut Scope, &mut Option<String>)> {
         let (scope, job) = match self {
-            Self::Why(WithServer { options, .. }) => (&options.scope, &mut options.workload),
-            Self::Results(WithServer { options, .. }) => (&options.scope, &mut options.job),
+            Self::Why(WithServer { options, .. }) => (&mut options.scope, &mut options.workload),
+            Self::Results(WithServer { options, .. }) => (&mut options.scope, &mut options.job),
             Self::Logs(WithServer { options, .. }) if options.selector.is_none() => {
-                (&options.scope, &mut options.target)
+                (&mut options.scope, &mut options.target)
             }
             _ => return None,
         };
         job.is_none().then_some((scope, job))
+    }
+
+    /// Returns the namespace option if the command only reads.
+    pub fn find_read_scope(&mut self) -> Option<&mut Scope> {
+        Some(match self {
+            Self::Get(verb) => &mut verb.options.scope,
+            Self::Describe(verb) => &mut verb.options.scope,
+            Self::Logs(verb) => &mut verb.options.scope,
+            Self::Wait(verb) if verb.options.filenames.is_empty() => &mut verb.options.scope,
+            Self::Results(verb) => &mut verb.options.scope,
+            Self::History(verb) if !verb.options.purge => &mut verb.options.scope,
+            Self::Why(verb) => &mut verb.options.scope,
+            Self::Top(verb) => &mut verb.options.scope,
+            _ => return None,
+        })
     }
 
     /// Reads the files of `-f`, unless that has been done. A pipe can be read only once, and its

@@ -37,30 +37,53 @@ pub struct LastJob {
     pub name: String,
     /// Selects exactly this sweep: the UID of its original, or else its name.
     pub reference: String,
+    /// Set if a history has it outside the client's default namespace.
+    pub namespace: Option<String>,
 }
 
 /// Returns the Job that the user started last in the current directory, or else anywhere. Jobs that
-/// a schedule, a failure or an operator has started do not count.
-pub async fn find(client: &ApiClient, namespace: &str) -> Result<Option<LastJob>, Failure> {
+/// a schedule, a failure or an operator has started do not count. Without a `namespace`, this
+/// searches all namespaces of a history, or else the client's default.
+pub async fn find(client: &ApiClient, namespace: Option<&str>) -> Result<Option<LastJob>, Failure> {
+    let own = namespace.unwrap_or(client.default_namespace());
     let Some(history) = HistoryClient::discover_on_server(client).await? else {
-        return find_on_kubernetes(client, namespace).await;
+        return find_on_kubernetes(client, own).await;
     };
     let user = read_user(client).await?.username;
-    let mut records = history.list(Some(namespace), "", "").take(MAX_RECORDS);
+    // The user may not be allowed to read other namespaces, or their records may fill the search.
+    let last = find_in_history(client, &history, &user, Some(own)).await?;
+    if namespace.is_some() {
+        return Ok(last);
+    }
+    match find_in_history(client, &history, &user, None).await {
+        Err(failure) if failure.code() == 403 => Ok(last),
+        anywhere => Ok(last.max(anywhere?)),
+    }
+}
+
+async fn find_in_history(
+    client: &ApiClient,
+    history: &HistoryClient,
+    user: &Option<String>,
+    namespace: Option<&str>,
+) -> Result<Option<LastJob>, Failure> {
+    let mut records = history.list(namespace, "", "").take(MAX_RECORDS);
     let mut last = None;
     while let Some(record) = records.try_next().await? {
         let is_here = is_here(record.directory.as_deref());
-        if record.submitter != user || is_automatic(&record) || (last.is_some() && !is_here) {
+        if record.submitter != *user || is_automatic(&record) || (last.is_some() && !is_here) {
             continue;
         }
         // Only a single record has the manifest and the precise start.
-        let record = history.find(namespace, &record.metadata.uid).await?;
+        let record = history.find(&record.metadata.namespace, &record.metadata.uid).await?;
         let Some(record) = record.filter(|record| !is_notice(record)) else { continue };
         last = Some(LastJob {
             is_here,
             started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
             name: Continuation::from_record(&record).name,
             reference: record.rerun_of.unwrap_or(record.metadata.uid),
+            namespace: Some(record.metadata.namespace)
+                .filter(|namespace| namespace != client.default_namespace()),
         });
         if is_here {
             break;
@@ -84,7 +107,7 @@ async fn find_on_kubernetes(
     let candidates = own.filter_map(|job| {
         let started_at = job.creation_timestamp()?.0;
         let name = Continuation::from_job(job).name;
-        Some(LastJob { is_here: true, started_at, reference: name.clone(), name })
+        Some(LastJob { is_here: true, started_at, reference: name.clone(), name, namespace: None })
     });
     Ok(candidates.max())
 }

@@ -6,6 +6,7 @@ use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamE
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kube::ResourceExt;
 use piecework_api::{pod::phase, workload};
+use piecework_batch_api::{attempts::find_unfinished_init, history::Attempt};
 use piecework_client::{
     path::{escape, object_path},
     untyped::{
@@ -42,6 +43,9 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
         return Err(Failure::usage("the name of the Pod or Job is empty"));
     }
     let namespace = resolve_namespace(context, &options.scope).to_string();
+    if let Some(pod) = &options.recorded_pod {
+        return Box::pin(job_logs::print_recorded_pod(context, &options, pod)).await;
+    }
     if let Some(target) = &mut options.target
         && check_argument(target).is_ok()
         && (options.job.is_set() || !is_pod(context, &namespace, target).await)
@@ -61,8 +65,13 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
     let mut streams = Vec::new();
     for pod in pods {
         let name = pod.name_any();
+        let init = find_unfinished_init(&pod).filter(|_| options.uses_default_container());
         let template = PodTemplateSpec { metadata: Some(pod.metadata), spec: pod.spec };
-        for container in select_containers(context, &options, &template)? {
+        let containers = match init {
+            Some(init) => vec![select_init_container(context, &init.attempt)],
+            None => select_containers(context, &options, &template)?,
+        };
+        for container in containers {
             let path = build_log_path(&namespace, &name, &container, &options);
             streams.push((format!("[pod/{name}/{container}] "), path));
         }
@@ -279,6 +288,15 @@ pub fn select_containers(
         notices.iter().for_each(|notice| context.terminal.write_stderr_line(notice));
     }
     Ok(vec![chosen])
+}
+
+/// Returns the name of an init container that takes the place of the default one, and says so.
+pub fn select_init_container(context: &Context, attempt: &Attempt) -> String {
+    let Attempt { pod, container, .. } = attempt;
+    context.terminal.write_stderr_line(&format!(
+        "Showing the init container \"{container}\", because pod/{pod} started no later one"
+    ));
+    container.clone()
 }
 
 /// Returns the default container and the notices that kubectl prints about the choice.

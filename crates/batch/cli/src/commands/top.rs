@@ -44,7 +44,7 @@ pub struct TopOptions {
     /// Show only the object of this name.
     name: Option<String>,
     #[command(flatten)]
-    scope: Scope,
+    pub(crate) scope: Scope,
     /// Show Jobs or Pods in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,

@@ -6,28 +6,35 @@ mod printer;
 
 use std::{future::pending, sync::Arc};
 
+use futures::TryStreamExt;
 use piecework_batch_api::{
-    history::{AttemptEntry, JobOutcome},
+    history::{AttemptEntry, ContainerRole, JobOutcome},
     items::{ItemIndexes, ItemRow},
 };
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
     access::{job_spec, job_status, pod_spec},
     fields::{is_command_job, uses_batches},
-    history::parse_job,
+    history::{AttemptFilter, HistoryClient, parse_job},
     limits::ITEM_PAGE_ROWS,
     output::{
         missing::{MissingOutput, suggest_rerun},
         reader::{AttemptSelection, OutputOrder, OutputReader},
     },
-    requests::has_pods,
+    requests::{decode, has_pods},
     source::{JobSource, Patience, ReadOptions},
     sweep::{Sweep, SweepPart, SweepRows, SweepRun},
 };
 
 use self::printer::Printer;
-use super::{logs::select_containers, select::resolve_namespace};
-use crate::{Context, options::LogsOptions};
+use super::{
+    logs::{select_containers, select_init_container},
+    select::resolve_namespace,
+};
+use crate::{
+    Context,
+    options::{LogsOptions, RecordedPod},
+};
 
 /// One use of the command for a Job.
 struct JobLogs<'a> {
@@ -94,6 +101,81 @@ pub async fn print(context: &Context, options: &mut LogsOptions) -> Result<bool,
     Ok(true)
 }
 
+/// Prints the last attempt of each container of a Pod that only the history has.
+///
+/// # Errors
+///
+/// Fails if the container or its attempt does not exist, or if output is missing.
+pub async fn print_recorded_pod(
+    context: &Context,
+    options: &LogsOptions,
+    RecordedPod { name, job_uid }: &RecordedPod,
+) -> Result<(), Failure> {
+    let client = &context.client;
+    let history = HistoryClient::on_server(client);
+    let record = history.get(resolve_namespace(context, &options.scope), job_uid).await?;
+    let filter = AttemptFilter { pod: Some(name.clone()), ..AttemptFilter::default() };
+    let entries: Vec<_> = history.list_attempts(&record, &filter).try_collect().await?;
+    let mut containers = Vec::from_iter(entries.iter().map(|one| one.attempt.container.clone()));
+    containers.sort();
+    containers.dedup();
+    let names = containers.join(", ");
+    containers.retain(|one| options.named_container().is_none_or(|named| named == one));
+    let selected = select_last(&entries, &containers, options);
+    if selected.is_empty() {
+        return Err(Failure::usage(format!(
+            "the history has no such log of pod/{name}; it has the last logs of {names}"
+        )));
+    } else if selected.len() > 1 && !options.all_containers {
+        client.report(&format!("Showing the containers {names}; select one with -c"));
+    }
+    let job = decode(&record.job.unwrap_or_default())?;
+    let source = JobSource::open(client, Some(&history), &job, false, Patience::Brief).await?;
+    let printer = Arc::new(Printer::new(&context.terminal, options));
+    let mut reader = create_reader(context, options, &printer, AttemptSelection::default())?;
+    for entry in selected {
+        reader.print_attempt(&source, entry).await?;
+    }
+    printer.finish()?;
+    reader.finish().ensure_empty(client, &job)
+}
+
+fn create_reader(
+    context: &Context,
+    options: &LogsOptions,
+    printer: &Arc<Printer>,
+    selection: AttemptSelection,
+) -> Result<OutputReader, Failure> {
+    let since = match &options.since_time {
+        Some(text) => Some(text.parse().map_err(|_| {
+            Failure::Usage(format!(
+                "invalid --since-time {text:?}: expected a time such as 2030-01-31T12:00:00Z"
+            ))
+        })?),
+        None => options.since.and_then(|age| context.clock.now().checked_sub(age).ok()),
+    };
+    let timestamps = options.timestamps;
+    let tail_lines = options.tail.and_then(|tail| tail.try_into().ok());
+    // As in kubectl, these options apply to the merged streams.
+    let is_filtered = since.is_some() || timestamps || tail_lines.or(printer.limit_bytes).is_some();
+    let merges_streams = !options.job.is_set() || is_filtered || !printer.separates_streams();
+    let read = ReadOptions { since, timestamps, tail_lines, merges_streams, consumes: false };
+    Ok(OutputReader::new(&context.client, printer.clone(), OutputOrder::Live, selection, read))
+}
+
+/// Returns the last attempt of each of a Pod's `containers`, or with `--previous` the one before.
+fn select_last<'a>(
+    pod: &'a [AttemptEntry],
+    containers: &[String],
+    options: &LogsOptions,
+) -> Vec<&'a AttemptEntry> {
+    let select = |container: &String| {
+        let restarts = pod.iter().filter(|entry| entry.attempt.container == *container);
+        restarts.rev().nth(usize::from(options.previous))
+    };
+    containers.iter().filter_map(select).collect()
+}
+
 impl JobLogs<'_> {
     /// Returns whether the Job has yet to create its first Pod.
     fn awaits_pod(&self) -> bool {
@@ -102,7 +184,7 @@ impl JobLogs<'_> {
     }
 
     async fn print_all(&self, all: ItemIndexes, parts: Vec<SweepPart>) -> Result<(), Failure> {
-        let selection = self.select_attempts(&all)?;
+        let mut selection = self.select_attempts(&all)?;
         let selected = selection.indexes.clone().unwrap_or(all);
         let parts = Vec::from_iter(parts.iter().map(|part| part.restrict(&selected)));
         let newest = &self.sweep.newest;
@@ -126,8 +208,16 @@ impl JobLogs<'_> {
         if selection.only_failed {
             rows.retain_failed().await;
         }
-        let mut reader = self.create_reader(selection)?;
         let source = rows.find_active().filter(|_| follows).cloned();
+        if let Some((source, containers)) = source.as_ref().zip(selection.containers.as_mut())
+            && self.options.uses_default_container()
+            && pod_spec(&newest.job).init_containers.is_some()
+        {
+            let running = source.list_running().await?;
+            let init = running.iter().find(|one| one.container_role == ContainerRole::Init);
+            containers.extend(init.map(|init| select_init_container(self.context, init)));
+        }
+        let mut reader = create_reader(self.context, self.options, &self.printer, selection)?;
         let printing = async {
             reader.print_existing(&mut rows, follows).await?;
             let Some(source) = source else { return Ok(()) };
@@ -192,28 +282,6 @@ impl JobLogs<'_> {
         select_containers(self.context, self.options, &job_spec(&self.sweep.newest.job).template)
     }
 
-    fn create_reader(&self, selection: AttemptSelection) -> Result<OutputReader, Failure> {
-        let options = self.options;
-        let since = match &options.since_time {
-            Some(text) => Some(text.parse().map_err(|_| {
-                Failure::Usage(format!(
-                    "invalid --since-time {text:?}: expected a time such as 2030-01-31T12:00:00Z"
-                ))
-            })?),
-            None => options.since.and_then(|age| self.context.clock.now().checked_sub(age).ok()),
-        };
-        let timestamps = options.timestamps;
-        let tail_lines = options.tail.and_then(|tail| tail.try_into().ok());
-        // As in kubectl, these options apply to the merged streams.
-        let is_filtered =
-            since.is_some() || timestamps || tail_lines.or(self.printer.limit_bytes).is_some();
-        let merges_streams =
-            !options.job.is_set() || is_filtered || !self.printer.separates_streams();
-        let read = ReadOptions { since, timestamps, tail_lines, merges_streams, consumes: false };
-        let sink = self.printer.clone();
-        Ok(OutputReader::new(&self.context.client, sink, OutputOrder::Live, selection, read))
-    }
-
     /// Prints one Pod of a Job that has none left: that of the first item, or of the first failed
     /// item if the Job has failed.
     async fn print_example(&self, run: &SweepRun, parts: &[SweepPart]) -> Result<(), Failure> {
@@ -224,15 +292,18 @@ impl JobLogs<'_> {
             JobSource::open(client, history, &run.job, run.is_active(), Patience::Brief).await?;
         let row = find_example_row(&source, run.outcome == JobOutcome::Failed).await?;
         let pod = row.iter().flat_map(|row| {
-            let pod_uid = row.find_chosen().map(|entry| &entry.attempt.pod_uid);
+            let pod_uid = find_example(row).map(|entry| &entry.attempt.pod_uid);
             row.attempts.iter().filter(move |entry| Some(&entry.attempt.pod_uid) == pod_uid)
         });
-        let pod: Vec<&AttemptEntry> = pod.collect();
-        let select = |container: &String| {
-            let restarts = pod.iter().filter(|entry| entry.attempt.container == *container);
-            restarts.rev().nth(usize::from(self.options.previous)).copied()
+        let pod: Vec<AttemptEntry> = pod.cloned().collect();
+        let example = row.as_ref().and_then(find_example).map(|entry| &entry.attempt);
+        let containers = match example.filter(|one| one.container_role == ContainerRole::Init) {
+            Some(init) if self.options.uses_default_container() => {
+                vec![select_init_container(self.context, init)]
+            }
+            _ => self.select_containers()?,
         };
-        let selected = Vec::from_iter(self.select_containers()?.iter().filter_map(select));
+        let selected = select_last(&pod, &containers, self.options);
         let mut total = 0;
         for (history, part) in parts.iter().filter_map(|part| Some((history?, part))) {
             let record = history.find(&self.sweep.reader.namespace, part.run.uid()).await?;
@@ -251,7 +322,8 @@ impl JobLogs<'_> {
                 first.attempt.pod
             ));
         }
-        let mut reader = self.create_reader(AttemptSelection::default())?;
+        let selection = AttemptSelection::default();
+        let mut reader = create_reader(self.context, self.options, &self.printer, selection)?;
         for entry in selected {
             reader.print_attempt(&source, entry).await?;
         }
@@ -278,6 +350,14 @@ impl JobLogs<'_> {
     }
 }
 
+/// Returns the attempt that stands for an item, or else that of an init container that was stopped.
+fn find_example(row: &ItemRow) -> Option<&AttemptEntry> {
+    let is_init = |entry: &&AttemptEntry| {
+        entry.attempt.container_role == ContainerRole::Init && !entry.attempt.has_succeeded()
+    };
+    row.find_chosen().or_else(|| row.attempts.iter().rfind(is_init))
+}
+
 /// Returns the first row that has an attempt. If one `has_failed`, that is preferred.
 async fn find_example_row(
     source: &JobSource,
@@ -288,7 +368,8 @@ async fn find_example_row(
     for indexes in [&failed, &source.rules.indexes] {
         let page = Vec::from_iter(indexes.iter().take(ITEM_PAGE_ROWS));
         let mut rows = if page.is_empty() { Vec::new() } else { source.list_rows(&page).await? };
-        if source.rules.counts_pods {
+        // An init container that was stopped stands for no item, so its row is not split.
+        if source.rules.counts_pods && rows.iter().any(|row| row.chosen.is_some()) {
             rows = rows
                 .into_iter()
                 .flat_map(|row| source.rules.split_by_pod(row.attempts))
@@ -296,7 +377,7 @@ async fn find_example_row(
                 .collect();
         }
         for row in rows {
-            match row.find_chosen() {
+            match find_example(&row) {
                 Some(entry) if entry.attempt.failed || !has_failed => return Ok(Some(row)),
                 Some(_) if fallback.is_none() => fallback = Some(row),
                 _ => {}

@@ -1,0 +1,48 @@
+//! Tests that find out why a manifest fails, with the commands that piecework prints.
+
+use piecework_fixture::newest_kubectl;
+use piecework_harness::{host_test, smoke_test};
+
+use super::{Account, Shell};
+
+/// Runs `script` without root, beside the manifest `k8s/shop.yaml`.
+fn check(script: &str) {
+    let shell = Shell::with_busybox(Account::Rootless);
+    std::fs::copy(newest_kubectl(), shell.path("bin/kubectl")).unwrap();
+    let manifest = include_str!("inspection/shop.yaml");
+    shell.check(&format!(
+        "trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n\
+         mkdir k8s; cat > k8s/shop.yaml <<'END'\n{manifest}END\n{script}"
+    ));
+}
+
+#[smoke_test(Root)]
+fn printed_commands_show_the_database_during_and_after_a_run() {
+    check(include_str!("inspection/database.bash"));
+}
+
+#[host_test(Root)]
+fn a_running_init_container_is_named_and_shown() {
+    check(include_str!("inspection/init_container.bash"));
+}
+
+#[host_test(Root)]
+fn with_explains_the_jobs_only_if_its_command_fails() {
+    check(
+        r#"
+        sed -i 's/backoffLimit: 6/backoffLimit: 0/; s/test -e \/tmp/false/' k8s/shop.yaml
+        script='kubectl create namespace shop; kubectl apply -f k8s
+            kubectl wait -n shop --for=create pod/db-0 --timeout=2m
+            kubectl wait -n shop --for=jsonpath={.status.phase}=Running pod/db-0 --timeout=2m
+            until kubectl logs -n shop db-0 | grep syntax; do sleep 0.2; done
+            piecework wait -n shop migrate 2>/dev/null; kubectl delete -n shop job/migrate'
+        exits 7 piecework with -- sh -c "$script; exit 7"
+        grep 'job.batch/migrate failed' err
+        grep '| migration failed' err
+        grep -A1 'pod/db-0 is not ready' err | grep '| syntax error'
+        exits 1 grep Try: <<< "$(cat err)"
+        exits 0 piecework with -- sh -c "$script"
+        exits 1 grep 'migrate failed' <<< "$(cat err)"
+        "#,
+    );
+}
