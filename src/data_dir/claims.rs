@@ -1,7 +1,7 @@
 //! Keeps the volumes that a temporary server provisioned for claims, and finds them again.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, DirEntry, Permissions},
     io::{self, ErrorKind},
     os::unix::fs::{MetadataExt, PermissionsExt, lchown},
@@ -9,9 +9,10 @@ use std::{
 };
 
 use anyhow::Context;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::ResourceExt;
 use piecework_agent::measure_tree;
-use piecework_api::quantity::format_size;
+use piecework_api::{owner::GroupKind, quantity::format_size};
 use piecework_client::Api;
 use piecework_explain::text::quote;
 use rustix::process::{getegid, geteuid};
@@ -30,18 +31,43 @@ const JOBS_FILE: &str = ".jobs";
 pub struct ClaimOwners {
     /// Claim names by volume name. Without them, kept directories are named after volumes.
     claims: BTreeMap<String, String>,
+    /// The volumes that a controller may already be erasing.
+    deleted: BTreeSet<String>,
     /// The UID of each Job, or of its original if it is a rerun.
     jobs: Vec<String>,
 }
 
 impl ClaimOwners {
-    /// Reads the claim names from the run's server, ignoring errors.
+    /// Reads the volumes and claims of the run's server. After an error, all volumes are kept.
     pub async fn read(client: kube::Client, jobs: Vec<String>) -> Self {
+        // Volumes come first, so that the claim of each is missing only if it was deleted.
+        let volumes = Api::<PersistentVolume>::all(client.clone()).list(&Default::default()).await;
         let claims = Api::<PersistentVolumeClaim>::all(client).list(&Default::default()).await;
-        let claims = claims.into_iter().flat_map(|list| list.items);
-        let claims = claims.filter_map(|claim| claim.spec?.volume_name.zip(claim.metadata.name));
-        Self { claims: claims.collect(), jobs }
+        let Ok(claims) = claims.map(|list| list.items) else {
+            return Self { jobs, ..Self::default() };
+        };
+        let volumes = volumes.into_iter().flat_map(|list| list.items);
+        let deleted = volumes.filter(|volume| is_being_deleted(volume, &claims));
+        let deleted = deleted.filter_map(|volume| volume.metadata.name).collect();
+        let names = claims.into_iter();
+        let names = names.filter_map(|claim| claim.spec?.volume_name.zip(claim.metadata.name));
+        Self { claims: names.collect(), deleted, jobs }
     }
+}
+
+/// Returns whether the manifest has asked to delete the volume's files by the end of the run. A
+/// StatefulSet owns a claim only if its retention policy is `Delete`.
+fn is_being_deleted(volume: &PersistentVolume, claims: &[PersistentVolumeClaim]) -> bool {
+    let Some(spec) = &volume.spec else { return false };
+    let Some(uid) = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_ref()) else {
+        return false;
+    };
+    let claim = claims.iter().find(|claim| claim.metadata.uid.as_ref() == Some(uid));
+    spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
+        && claim.is_none_or(|claim| {
+            claim.metadata.deletion_timestamp.is_some()
+                || claim.owner_references().iter().any(|by| GroupKind::STATEFUL_SET.matches(by))
+        })
 }
 
 /// A claim that a run has kept.
@@ -121,7 +147,7 @@ pub fn find_kept(data_dir: &Path, job_uid: &str) -> Vec<PathBuf> {
 /// # Errors
 ///
 /// Fails if a volume cannot be moved. The run's directory must then be left in place.
-pub fn keep(run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>> {
+pub fn keep(data_dir: &Path, run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>> {
     let target = run_dir.with_file_name(DIRECTORY).join(run_dir.file_name().unwrap_or_default());
     let is_rootless = crate::host::find_rootless_account().is_some();
     let move_volumes = || {
@@ -132,10 +158,10 @@ pub fn keep(run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>>
             volumes => volumes?.collect::<Result<Vec<_>, _>>()?,
         };
         for volume in volumes {
-            if fs::read_dir(volume.path())?.next().is_none() {
+            let name = volume.file_name().to_string_lossy().into_owned();
+            if owners.deleted.contains(&name) || fs::read_dir(volume.path())?.next().is_none() {
                 continue;
             }
-            let name = volume.file_name().to_string_lossy().into_owned();
             let claim = owners.claims.get(&name).unwrap_or(&name);
             // Claims in different namespaces can have the same name.
             let path = target.join(if target.join(claim).exists() { &name } else { claim });
@@ -150,7 +176,7 @@ pub fn keep(run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>>
             bytes += measure_tree(&path).map_or(0, |size| size.bytes);
         }
         if !messages.is_empty() {
-            let data_dir = quote(&run_dir.parent().unwrap_or(run_dir).to_string_lossy());
+            let data_dir = quote(&data_dir.to_string_lossy());
             messages.push(format!(
                 "that takes {}; to list what all runs have kept, run `piecework claims --data-dir \
                  {data_dir}`, and add --purge to delete it",

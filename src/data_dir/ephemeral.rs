@@ -119,7 +119,7 @@ pub fn warn_about_leftovers(error: anyhow::Error) {
 /// Cleans up after killed runs. Failures are logged and left for the next run.
 pub async fn collect_abandoned(base: &Path, history: &HistoryConfig) {
     for (directory, _lock) in find_abandoned(base) {
-        if let Err(error) = remove(&directory, history).await {
+        if let Err(error) = remove(base, &directory, history).await {
             tracing::warn!(
                 "failed to clean up the abandoned run in {}: {error:#}",
                 directory.display()
@@ -180,7 +180,7 @@ fn open_locks(base: &Path) -> impl Iterator<Item = (PathBuf, File)> {
     )
 }
 
-async fn remove(directory: &Path, history: &HistoryConfig) -> anyhow::Result<()> {
+async fn remove(base: &Path, directory: &Path, history: &HistoryConfig) -> anyhow::Result<()> {
     let root = directory.join("runtime");
     let mut owners = ClaimOwners::default();
     if root.exists() {
@@ -211,7 +211,7 @@ async fn remove(directory: &Path, history: &HistoryConfig) -> anyhow::Result<()>
     piecework_images::host::HostImage::unmount(&crate::data_dir::host_image_path(directory))?;
     piecework_agent::remove_volumes(&directory.join("node"))?;
     if !is_disposable(directory) {
-        for message in claims::keep(directory, &owners)? {
+        for message in claims::keep(base, directory, &owners)? {
             tracing::warn!("an earlier run was killed: {message}");
         }
     }

@@ -545,7 +545,7 @@ async fn run_on_temporary_server(
     let owners = ClaimOwners::read(client, jobs.get().cloned().unwrap_or_default()).await;
     let cleanup = async {
         control_plane.stop(true).await?;
-        claims::keep(ephemeral.path(), &owners)?.iter().for_each(|note| print_note(note));
+        claims::keep(&base, ephemeral.path(), &owners)?.iter().for_each(|note| print_note(note));
         if scratch_history.is_some_and(|history| history.is_needed.load(Relaxed)) {
             ephemeral.keep_results()?;
         } else {

@@ -107,6 +107,8 @@ fn one_run_migrates_a_postgresql_database() {
     assert!(output.status.success(), "{}", text(&output));
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(stdout.contains("2 | Grace | grace@example.com"), "{}", text(&output));
+    // Its StatefulSet has `whenDeleted: Delete`.
+    assert!(!data.path().join("claims").exists(), "{}", text(&output));
     let mounts = fs::read_to_string("/proc/mounts").unwrap();
     assert!(!mounts.contains(data.path().to_str().unwrap()), "{mounts}");
 }
