@@ -122,7 +122,7 @@ impl LocalHistory {
 
     /// Returns the engine from which the first attempts of `job` took an image.
     pub fn find_engine(&self, job: &LocalJob) -> Option<Engine> {
-        let archive = Archive::open(self.data_dir.join("history"), Retention::default());
+        let archive = self.open_archive();
         let entries = archive.list_attempts(&job.metadata.uid, &AttemptQuery::default()).ok()?;
         let mut images = entries.items.iter().filter_map(|entry| entry.attempt.image.as_deref());
         images.find_map(EngineImage::parse).map(|image| image.engine)

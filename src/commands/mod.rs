@@ -180,8 +180,18 @@ fn locate_rerun(options: &mut RerunOptions) -> anyhow::Result<()> {
     };
     let job = find_rerun_job(options, &history);
     // Like other options, this one stays as it was. An older import would run without it.
+    let earlier_engine = job.as_ref().and_then(|job| history.find_engine(job));
     let engine = &mut options.temporary.engine.images_from;
-    *engine = engine.or_else(|| history.find_engine(job.as_ref()?));
+    *engine = engine.or(earlier_engine);
+    // A command names the exact version of its image, but a manifest does not.
+    if let (Some(engine), Some(LocalJob { run_id: Some(_), directory: None, .. })) =
+        (earlier_engine, &job)
+    {
+        ensure!(
+            !options.detach,
+            "this Job ran with --images-from {engine}, which a server may lack; remove --detach"
+        );
+    }
     let is_temporary = match (job, &selection) {
         (Some(LocalJob { run_id: Some(_), .. }), _) => {
             // The Job joins the server's queue, like a submitted one.

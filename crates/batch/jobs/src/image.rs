@@ -223,8 +223,11 @@ async fn find_in_engine(
     job: &Job,
 ) -> Result<Option<EngineImage>, Failure> {
     let Some(reference) = find_reference(job) else { return Ok(None) };
-    // Not every user may list nodes.
-    let engine = request.images_from.or(find_engine(client).await.ok().flatten());
+    let engine = match request.images_from {
+        // Not every user may list nodes.
+        None => find_engine(client).await.ok().flatten(),
+        given => given,
+    };
     let Some(engine) = engine else { return Ok(None) };
     engine.find(reference).await.map_err(|error| Failure::usage(error.to_string()))
 }

@@ -84,7 +84,7 @@ impl FromStr for Engine {
 }
 
 impl Engine {
-    const ALL: [Self; 2] = [Self::Docker, Self::Podman];
+    pub(crate) const ALL: [Self; 2] = [Self::Docker, Self::Podman];
 
     /// Returns the version that the engine has under this name now.
     ///

@@ -1,5 +1,7 @@
 //! Classifies an image error from its text, which is all that a Pod's status has.
 
+use crate::engine::Engine;
+
 pub(crate) const NOT_FOUND: &str = "not found in the registry";
 pub(crate) const NOT_SERVED: &str = "cannot be fetched from the server";
 pub(crate) const DENIED: &str = "access is denied";
@@ -31,15 +33,17 @@ impl ImageProblem {
             "InvalidImageName",
             NOT_FOUND,
             NOT_SERVED,
-            ENGINE_FLAG,
             HOST_IMAGE_FLAG,
             HOST_PROCESS_FLAG,
         ];
+        // Advice to use the option comes with other errors, and has no colon.
+        let is_from_engine =
+            Engine::ALL.iter().any(|engine| text.contains(&format!("{ENGINE_FLAG} {engine}:")));
         if text.starts_with("ImagePullBackOff") && !text.contains("ErrImagePull") {
             Self::PullingAgain
         } else if text.contains(DENIED) {
             Self::Denied
-        } else if unavailable.iter().any(|part| text.contains(part)) {
+        } else if is_from_engine || unavailable.iter().any(|part| text.contains(part)) {
             Self::Unavailable
         } else if text.contains("denied") {
             Self::PossiblyDenied
@@ -77,6 +81,7 @@ mod tests {
             (explain(StatusCode::BAD_GATEWAY), Transient),
             (Error::NotServed { reference: "a".into(), reason: "b" }.to_string(), Unavailable),
             (Engine::Docker.fail("permission denied".into()).to_string(), Unavailable),
+            ("add --images-from docker to `run`. timed out".into(), Transient),
             (Error::HostImage.to_string(), Unavailable),
             (Error::HostProcess.to_string(), Unavailable),
             ("pull access denied, repository does not exist".into(), PossiblyDenied),
