@@ -35,7 +35,7 @@ mod work_directory;
 use std::{
     fs,
     os::unix::fs::{PermissionsExt, chown},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
@@ -103,11 +103,16 @@ impl Shell {
 
     fn with_busybox(account: Account) -> Self {
         let shell = Self::new(account);
-        let mut copy = Command::new("cp");
-        copy.args(["-r", "--no-preserve=mode"]).arg(busybox_layout()).arg(shell.path("layout"));
-        assert!(copy.status().unwrap().success());
+        shell.copy_layout(busybox_layout(), "layout");
         shell.check("piecework image import ../../layout");
         shell
+    }
+
+    /// Copies an image to a directory beside `home`, where any account can read it.
+    fn copy_layout(&self, layout: &Path, name: &str) {
+        let mut copy = Command::new("cp");
+        copy.args(["-r", "--no-preserve=mode"]).arg(layout).arg(self.path(name));
+        assert!(copy.status().unwrap().success());
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -1,13 +1,16 @@
 //! Tests that images come from a real, rootless Podman.
 
+use piecework_fixture::find_image;
 use piecework_harness::host_test;
 
 use super::{Account, Shell};
 
+const SETUP: &str = include_str!("podman/setup.bash");
+
 /// Runs a script as an ordinary account. Both Podman and piecework have the image `busybox`.
 #[track_caller]
-pub fn check_with_podman(script: &str) {
-    Shell::with_busybox(Account::Rootless).check(&[include_str!("podman.bash"), script].concat());
+fn check_with_podman(script: &str) {
+    Shell::with_busybox(Account::Rootless).check(&[SETUP, script].concat());
 }
 
 /// `build TEXT` makes `app:1` print that text. `job.yaml` runs it, and would always pull it.
@@ -42,6 +45,7 @@ fn run_takes_each_new_build_and_copies_it_once() {
         grep -c save ~/calls | equals 1
         /usr/bin/podman save app:1 | piecework image import -
         build two
+        exits 2 piecework rerun app --detach
         piecework rerun app | equals two
         PIECEWORK_IMAGES_FROM=podman piecework run job.yaml | equals two
         piecework with --images-from podman -- \
@@ -87,6 +91,14 @@ fn a_rebuild_replaces_an_import_and_makes_results_stale() {
         done
     "#;
     check_with_podman(&[PROJECT, script].concat());
+}
+
+#[host_test(Root, Program("podman"))]
+fn a_failed_migration_is_explained_by_its_database_and_succeeds_after_a_rebuild() {
+    let shell = Shell::with_busybox(Account::Rootless);
+    shell.copy_layout(&find_image("postgres-image"), "postgres");
+    std::fs::write(shell.path("migration.yaml"), include_str!("podman/migration.yaml")).unwrap();
+    shell.check(&[SETUP, include_str!("podman/migration.bash")].concat());
 }
 
 #[host_test(Root)]
