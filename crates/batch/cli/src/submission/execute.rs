@@ -51,13 +51,14 @@ pub async fn submit_and_follow(
             Submission::prepare(&context.client, &request.submit, &mut workload, progress).await?;
         Ok::<_, RunError>((stages, submission))
     };
-    let (stages, mut submission) = match unless_interrupted(preparing, interrupts.next()).await {
-        Ok(prepared) => prepared,
-        Err(error) => {
-            progress.print_note(&error.message);
-            return error.exit_code;
-        }
-    };
+    let (stages, mut submission) =
+        match unless_interrupted(Box::pin(preparing), interrupts.next()).await {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                progress.print_note(&error.message);
+                return error.exit_code;
+            }
+        };
     let documents = &workload.documents;
     let monitor = BlockerMonitor::new(&context.client, documents, &request.submit.namespace);
     let mut monitor =
@@ -77,7 +78,7 @@ pub async fn submit_and_follow(
         let interrupt = async { signal = interrupts.next().await };
         let submitted = tokio::select! {
             biased;
-            result = submission.submit(documents, stage, interrupt, progress) => Ok(result),
+            result = Box::pin(submission.submit(documents, stage, interrupt, progress)) => Ok(result),
             report = &mut monitor, if request.submit.is_ephemeral_server => Err(report),
         };
         let result = match submitted {
@@ -86,7 +87,15 @@ pub async fn submit_and_follow(
             Ok(Ok(())) => {
                 let interrupts = interrupts.as_mut();
                 let blocker = monitor.as_mut();
-                follow_jobs(context, request, &mut submission, interrupts, blocker, progress).await
+                Box::pin(follow_jobs(
+                    context,
+                    request,
+                    &mut submission,
+                    interrupts,
+                    blocker,
+                    progress,
+                ))
+                .await
             }
             Ok(Err(error)) if error.exit_code == INTERRUPTED => {
                 submission.delete_inputs(progress).await;
@@ -122,8 +131,10 @@ pub async fn submit_and_follow(
     }
     if let ([job], COMPLETE) = (&submission.jobs[..], code) {
         let [namespace, uid] = [job.job.namespace(), job.job.uid()].map(Option::unwrap_or_default);
-        let checking = workload.shared_files.ensure_unedited(&context.client, &namespace, &uid);
-        if let Err(failure) = Box::pin(checking).await {
+        let files = &workload.shared_files;
+        if let Err(failure) =
+            Box::pin(files.ensure_unedited(&context.client, &namespace, &uid)).await
+        {
             progress.print_note(&failure.to_string());
             code = REJECTED;
         }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::LocalBoxFuture};
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Event, Node, Pod},
@@ -679,17 +679,22 @@ impl JobFollower {
         }
     }
 
-    /// Returns `None` if the server does not answer in time.
-    async fn explain(&self, context: &Context, job: &FollowedJob) -> Option<Explanation> {
-        let object = &job.created.object;
-        let arguments = self.format_server_flags(&object.namespace);
-        let reading = async {
+    /// Returns `None` if the server does not answer in time. The future is boxed, because it holds
+    /// several Jobs and would enlarge the stack frame of every caller.
+    fn explain<'a>(
+        &'a self,
+        context: &'a Context,
+        job: &'a FollowedJob,
+    ) -> LocalBoxFuture<'a, Option<Explanation>> {
+        let reading = async move {
+            let object = &job.created.object;
+            let arguments = self.format_server_flags(&object.namespace);
             let snapshot =
                 read_job(context, &object.namespace, &object.name, &arguments).await.ok()?;
-            Some(add_services(&self.client, snapshot, &self.service_selectors).await)
+            let snapshot = add_services(&self.client, snapshot, &self.service_selectors).await;
+            Some(explain(&JobSnapshot { backoff_cap: self.request.backoff_cap, ..snapshot }))
         };
-        let snapshot = timeout(CLEANUP_TIMEOUT, Box::pin(reading)).await.ok()??;
-        Some(explain(&JobSnapshot { backoff_cap: self.request.backoff_cap, ..snapshot }))
+        Box::pin(timeout(CLEANUP_TIMEOUT, reading).map(|result| result.ok().flatten()))
     }
 
     async fn summarize(&self, context: &Context, job: &FollowedJob) -> String {
