@@ -24,14 +24,9 @@ use nix::{
 const CLONE_INTO_CGROUP: u64 = 1 << 33;
 
 fn ensure_single_threaded() -> io::Result<()> {
-    // A no-op that fails with EINVAL if another thread shares this address space; see unshare(2).
-    let is_single_threaded = match unshare(CloneFlags::CLONE_VM) {
-        Ok(()) => true,
-        Err(Errno::EINVAL) => false,
-        // A seccomp filter may deny the call.
-        Err(_) => fs::read_dir("/proc/self/task")?.count() == 1,
-    };
-    if is_single_threaded {
+    // This no-op succeeds only if nothing shares the address space; see unshare(2). Its failure
+    // proves nothing: a child shares it until shortly after its exec, and seccomp may deny the call.
+    if unshare(CloneFlags::CLONE_VM).is_ok() || fs::read_dir("/proc/self/task")?.count() == 1 {
         Ok(())
     } else {
         Err(io::Error::other("only a single-threaded process may fork"))
@@ -224,4 +219,50 @@ pub fn join_new_session_keyring() -> io::Result<()> {
         libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, ptr::null::<libc::c_char>())
     })?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::{
+        sys::{
+            signal::{Signal, kill},
+            wait::{WaitStatus, waitpid},
+        },
+        unistd::pause,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_process_with_another_thread_may_not_fork() {
+        let from_other_thread = std::thread::spawn(ensure_single_threaded).join().unwrap();
+        assert!(from_other_thread.is_err());
+    }
+
+    /// Holds the state that a spawned child is in until shortly after its exec.
+    fn check_while_a_child_shares_memory() -> bool {
+        let mut stack = [0; 64 << 10];
+        let sleep = Box::new(|| {
+            pause();
+            0
+        });
+        // SAFETY: the child only makes a system call, and is gone before its stack is.
+        let child = unsafe {
+            nix::sched::clone(sleep, &mut stack, CloneFlags::CLONE_VM, Some(libc::SIGCHLD))
+        };
+        let Ok(child) = child else { return false };
+        let may_fork = ensure_single_threaded().is_ok();
+        kill(child, Signal::SIGKILL).is_ok() && waitpid(child, None).is_ok() && may_fork
+    }
+
+    #[test]
+    fn a_child_that_shares_memory_is_no_thread() {
+        // SAFETY: the child takes no lock but the allocator's, which is reset after a fork.
+        match unsafe { nix::unistd::fork() }.unwrap() {
+            ForkResult::Child => exit(i32::from(!check_while_a_child_shares_memory())),
+            ForkResult::Parent { child } => {
+                assert_eq!(waitpid(child, None), Ok(WaitStatus::Exited(child, 0)));
+            }
+        }
+    }
 }
