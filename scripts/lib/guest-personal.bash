@@ -1,9 +1,9 @@
 # The steps of the `personal` scenario that need root. Sourced by guest.bash.
 
-add_personal_user() {
-  useradd --create-home --shell /bin/bash --password '*' alice
-  cp -r /root/.ssh /home/alice/
-  chown -R alice: /home/alice
+add_user() { # add_user NAME
+  useradd --create-home --shell /bin/bash --password '*' "$1"
+  cp -r /root/.ssh "/home/$1/"
+  chown -R "$1:" "/home/$1"
   mkdir -p /etc/systemd/logind.conf.d
   printf '[Login]\nKillUserProcesses=yes\nUserStopDelaySec=0\n' > /etc/systemd/logind.conf.d/kill.conf
   systemctl restart systemd-logind

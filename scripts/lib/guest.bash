@@ -1,7 +1,7 @@
 # The steps of scripts/virtual-machine that run inside the virtual machine.
 # usage: bash scripts/lib/guest.bash FUNCTION [ARGUMENT...]
 set -euo pipefail
-export KUBECONFIG=/var/lib/piecework/kubeconfig
+[ "$EUID" != 0 ] || export KUBECONFIG=/var/lib/piecework/kubeconfig
 reboot_cases=(shutdown-success machine-shutdown init-after-reboot)
 
 retry() {
@@ -101,6 +101,7 @@ show_state() {
 
 source scripts/lib/guest-nfs.bash
 source scripts/lib/guest-personal.bash
+source scripts/lib/guest-rootless.bash
 source scripts/lib/guest-team.bash
 source scripts/lib/guest-volumes.bash
 "$@"
