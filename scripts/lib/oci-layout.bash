@@ -1,6 +1,9 @@
 # Functions that build a single-layer OCI image layout from Debian packages. Call begin_layout,
 # populate $root, then call finish_layout.
 
+# shellcheck source=scripts/lib/apt.bash
+. "$(dirname "${BASH_SOURCE[0]}")/apt.bash"
+
 # shellcheck disable=SC2034 # Used by the scripts that source this file.
 default_env='"Env":["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]'
 
@@ -33,21 +36,18 @@ create_usrmerge_root() {
     done
 }
 
-# install_packages NAME...: downloads packages with apt-get, which verifies signatures, and unpacks
-# them without running maintainer scripts.
+# install_packages NAME[:ARCHITECTURE]...: downloads packages of $debian_release and unpacks them
+# without running maintainer scripts. The package base-files has that release's /etc/os-release.
+# Builds with the same APT_STATE directory download the package lists only once.
 install_packages() {
-    if ! apt-cache show --no-all-versions "$1" >/dev/null 2>&1; then
-        echo "$0: no package lists, running apt-get update" >&2
-        apt-get update -q >&2
-    fi
-    # apt's sandbox user cannot write to the private working directory.
-    local download=(apt-get download -q -o APT::Sandbox::User=root "$@")
-    (cd "$work/debs" && "${download[@]}" >"$work/apt.log" 2>&1) || {
-        # Stale package lists refer to versions that have been removed from the archive.
-        apt-get update -q >&2
-        (cd "$work/debs" && "${download[@]}" >&2)
-    }
+    download_packages "${APT_STATE:-$work/apt}" "$work/debs" "$@"
     unpack_packages
+}
+
+# install_busybox FILE: installs only the static busybox program, as FILE.
+install_busybox() {
+    root=$work install_packages busybox-static
+    install -D "$work/bin/busybox" "$1"
 }
 
 # unpack_packages: unpacks the packages in $work/debs.
