@@ -80,6 +80,9 @@ impl CronJobSnapshot {
     pub fn explain(&self, local_zone: TimeZone, job: Option<Explanation>) -> CronJobExplanation {
         let CronJob { metadata, spec, status } = &self.cron_job;
         let last_run = match status.as_ref().and_then(|status| status.last_schedule_time.as_ref()) {
+            Some(time) if time.0.duration_since(self.now) > START_ALLOWANCE => {
+                format!("last scheduled {} in the future", format_interval(self.now, time.0))
+            }
             Some(time) => format!("last scheduled {} ago", format_interval(time.0, self.now)),
             None => "never scheduled".into(),
         };
@@ -154,7 +157,7 @@ impl CronJobSnapshot {
                 return;
             }
         };
-        let Some(next) = times.next(now) else {
+        let Some(next) = times.list_upcoming(now).next() else {
             let message = format!("no date in the next {SEARCH_YEARS} years matches the schedule");
             return explanation.add_cause("InvalidSchedule", message);
         };
@@ -164,6 +167,14 @@ impl CronJobSnapshot {
         let format_time =
             |time: Timestamp| time.to_zoned(times.zone.clone()).strftime("%F %T %Z").to_string();
         explanation.next_run = Some(next);
+        if times.anchor.duration_since(now) > START_ALLOWANCE && times.next(now) != Some(next) {
+            let message = format!(
+                "no run starts until the clock passes {}, the time of the last run or edit; \
+                 correct the clock, or delete the CronJob and create it again",
+                format_time(times.anchor)
+            );
+            explanation.add_cause("ClockSetBack", message);
+        }
         let wait = format_interval(now, next);
         explanation.notes.push(format!("The next run is due in {wait}, at {}.", format_time(next)));
         let is_zone_assumed = spec.time_zone.is_none()

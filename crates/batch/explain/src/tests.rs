@@ -7,6 +7,7 @@ use piecework_batch_api::{
     sweep::MANIFESTS_ANNOTATION,
 };
 use piecework_codec::{Codec, from_value};
+use piecework_reconcile::cron;
 use serde_json::{Value, json};
 
 use super::*;
@@ -309,6 +310,32 @@ fn names_what_keeps_a_cron_job_from_running() {
         let causes = snapshot.explain(jiff::tz::TimeZone::UTC, None).causes;
         assert_eq!(String::from_iter(causes.into_iter().map(|cause| cause.reason)), reasons);
     }
+}
+
+#[test]
+fn after_the_clock_is_set_back_the_next_run_is_the_first_that_the_controller_starts() {
+    let cron_job = json!({
+        "metadata": {"name": "backup", "creationTimestamp": EARLIER},
+        "spec": {"schedule": "* * * * *"},
+        "status": {"lastScheduleTime": "2026-01-03T01:30:00Z"},
+    });
+    let snapshot = CronJobSnapshot {
+        cron_job: from_value(cron_job).unwrap(),
+        now: "2026-01-01T01:30:00Z".parse().unwrap(),
+        ..CronJobSnapshot::default()
+    };
+    let explanation = snapshot.explain(jiff::tz::TimeZone::UTC, None);
+    assert!(explanation.summary.contains("2d in the future"), "{}", explanation.summary);
+    assert_eq!(explanation.causes[0].reason, "ClockSetBack");
+
+    let settings = cron::Settings { local_zone: jiff::tz::TimeZone::UTC };
+    let starts_run = |now| {
+        let plan = cron::reconcile(&snapshot.cron_job, &[], &Default::default(), &settings, now);
+        matches!(plan.stages.last(), Some(cron::Stage::Start(_)))
+    };
+    let next = explanation.next_run.unwrap();
+    assert!(starts_run(next));
+    assert!(!starts_run(next - jiff::SignedDuration::from_secs(1)));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The list of CronJobs with their next runs and recent Jobs.
 
-use std::{collections::BTreeMap, iter::successors, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use axum::{
     Json, Router,
@@ -123,8 +123,9 @@ fn build_row(
     match resolve_run_times(cron_job, &Settings { local_zone }) {
         Ok(times) => {
             row.time_zone = times.zone.iana_name().unwrap_or("UTC").into();
-            let first = times.next(now).filter(|_| !row.suspended);
-            row.next_runs = successors(first, |time| times.next(*time)).take(NEXT_RUNS).collect();
+            if !row.suspended {
+                row.next_runs = times.list_upcoming(now).take(NEXT_RUNS).collect();
+            }
         }
         Err(events) => {
             for event in events {

@@ -109,8 +109,7 @@ pub fn find_command_line(cron_job: &CronJob) -> Option<String> {
 pub fn list_next_runs(cron_job: &CronJob, now: Timestamp, count: usize) -> Vec<Zoned> {
     let settings = Settings { local_zone: TimeZone::UTC };
     let Ok(times) = resolve_run_times(cron_job, &settings) else { return Vec::new() };
-    let runs = std::iter::successors(times.next(now), |run| times.next(*run));
-    runs.take(count).map(|run| run.to_zoned(times.zone.clone())).collect()
+    times.list_upcoming(now).take(count).map(|run| run.to_zoned(times.zone.clone())).collect()
 }
 
 fn find_local_zone() -> Option<String> {

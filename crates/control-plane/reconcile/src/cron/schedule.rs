@@ -22,7 +22,7 @@ const DAY_MINUTES: i64 = 24 * 60;
 pub struct RunTimes {
     pub pattern: Pattern,
     pub zone: TimeZone,
-    /// The origin of `@every` intervals: the last run, the last edit or the creation.
+    /// The last run, the last edit or the creation. Runs and `@every` intervals count from here.
     pub anchor: Timestamp,
     pub daylight_saving: DaylightSaving,
 }
@@ -54,6 +54,12 @@ impl RunTimes {
             Pattern::Fields(fields) => find_next_match(&fields, &self.zone, after),
             Pattern::Every(seconds) => self.compute_interval_boundary(seconds, after, 1),
         }
+    }
+
+    /// Yields the times after `now` at which a run becomes due. None does up to the anchor, which is
+    /// in the future if the clock has been set back.
+    pub fn list_upcoming(&self, now: Timestamp) -> impl Iterator<Item = Timestamp> {
+        std::iter::successors(self.next(now.max(self.anchor)), |run| self.next(*run))
     }
 
     /// Returns the last run time in `(after, until]`.
