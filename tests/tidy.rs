@@ -135,6 +135,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "json",
             "proxy",
             "reconcile",
+            "runtime",
             "telemetry",
             "tls",
         ],

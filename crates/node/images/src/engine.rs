@@ -3,21 +3,15 @@
 //! A copy is stored under the engine's image ID and never under a tag. A tag therefore cannot
 //! select an outdated copy, and an image whose ID is unchanged is not copied again.
 
-use std::{
-    fmt,
-    fs::File,
-    io::{self, Read, Seek},
-    str::FromStr,
-};
+use std::{fmt, fs::File, io, str::FromStr};
 
-use piecework_runtime::host_command;
-use rustix::fs::{MemfdFlags, memfd_create};
+use piecework_runtime::host_command::HostCommand;
 use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::{
     Error, PullSource,
-    limits::{ENGINE_HINT_TIMEOUT, ENGINE_TIMEOUT, MAX_CONFIG_BYTES},
+    limits::{ENGINE_HINT_TIMEOUT, ENGINE_TIMEOUT},
     oci::digest,
     problem::ENGINE_FLAG,
     reference::{Reference, Version},
@@ -101,9 +95,8 @@ impl Engine {
         let has_version = reference.rsplit('/').next().is_some_and(|end| end.contains(':'));
         let query = if has_version { reference.to_owned() } else { format!("{reference}:latest") };
         let inspect = async {
-            let stdout = create_buffer()?;
-            self.run(&["image", "inspect", &query], &stdout).await?;
-            parse_id(&read_buffer(stdout)?, &names)
+            let command = HostCommand::new(&self.to_string(), &["image", "inspect", &query]);
+            parse_id(&self.run(command).await?, &names)
         };
         let late = || io::Error::other(format!("no answer in {} s", ENGINE_TIMEOUT.as_secs()));
         match timeout(ENGINE_TIMEOUT, inspect).await.unwrap_or_else(|_| Err(late())) {
@@ -126,16 +119,16 @@ impl Engine {
         None
     }
 
-    /// Runs the engine's program. If that fails, the error quotes its messages on one line.
-    async fn run(self, arguments: &[&str], stdout: &File) -> io::Result<()> {
-        let stderr = create_buffer()?;
-        let status = host_command::run(&self.to_string(), arguments, stdout, &stderr).await;
-        let status = status.map_err(|e| io::Error::other(format!("cannot run {self}: {e}")))?;
-        if status.success() {
-            return Ok(());
+    /// Returns the stdout of the engine's program. An error quotes its messages on one line.
+    async fn run(self, command: HostCommand) -> io::Result<String> {
+        let output = command.output().await;
+        let output = output.map_err(|e| io::Error::other(format!("cannot run {self}: {e}")))?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let messages = Vec::from_iter(read_buffer(stderr)?.split_whitespace()).join(" ");
-        Err(io::Error::other(format!("{messages} ({status})")))
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let messages = Vec::from_iter(stderr.split_whitespace()).join(" ");
+        Err(io::Error::other(format!("{messages} ({})", output.status)))
     }
 
     pub(crate) fn fail(self, message: String) -> Error {
@@ -172,8 +165,10 @@ impl EngineImage {
 
     /// Writes the image to `archive`. Naming it by ID keeps a concurrent build from replacing it.
     pub(crate) async fn save(&self, archive: &File) -> Result<(), Error> {
-        let saved = self.engine.run(&["save", &self.id], archive).await;
-        saved.map_err(|error| self.engine.fail(format!("cannot copy {}: {error}", self.id)))
+        let fail = |error| self.engine.fail(format!("cannot copy {}: {error}", self.id));
+        let command = HostCommand::new(&self.engine.to_string(), &["save", &self.id]);
+        let command = command.with_stdout(archive.try_clone().map_err(fail)?);
+        self.engine.run(command).await.map(drop).map_err(fail)
     }
 }
 
@@ -191,19 +186,6 @@ fn parse_id(output: &str, names: &[Reference]) -> io::Result<Option<String>> {
 
 fn is_absence(message: &str) -> bool {
     ABSENT_PHRASES.iter().any(|phrase| message.to_lowercase().contains(phrase))
-}
-
-/// Creates a file in memory for a program's output. A pipe could stay open in a daemon that the
-/// program starts.
-fn create_buffer() -> io::Result<File> {
-    Ok(memfd_create("engine", MemfdFlags::CLOEXEC)?.into())
-}
-
-fn read_buffer(mut buffer: File) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    buffer.rewind()?;
-    buffer.take(MAX_CONFIG_BYTES).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

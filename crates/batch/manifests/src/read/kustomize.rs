@@ -1,6 +1,8 @@
 //! Builds kustomize directories with an installed `kustomize` or `kubectl`.
 
-use std::{io::ErrorKind, path::Path, process::Command};
+use std::{io::ErrorKind, path::Path};
+
+use piecework_runtime::host_command::HostCommand;
 
 /// The files that mark a kustomize directory.
 pub const FILE_NAMES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
@@ -11,10 +13,10 @@ pub const FILE_NAMES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "K
 ///
 /// Returns the cause if neither program is installed or the build fails.
 pub fn build(directory: &Path) -> Result<Vec<u8>, String> {
-    // Keeps a relative path from being read as an option or a repository.
-    let directory = Path::new(".").join(directory);
+    // A relative path could also be read as an option or a repository.
+    let directory = std::path::absolute(directory).map_err(|error| error.to_string())?;
     for (program, verb) in [("kustomize", "build"), ("kubectl", "kustomize")] {
-        return match Command::new(program).arg(verb).arg(&directory).output() {
+        return match HostCommand::new(program, &[Path::new(verb), &directory]).wait_for_output() {
             // An unreadable directory in PATH turns "not found" into "permission denied".
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
                 continue;

@@ -26,7 +26,7 @@ use crate::ExecSpec;
 /// Maximum size of a request or reply.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// Maximum fds per message.
-const MAX_DESCRIPTORS: usize = 3;
+const MAX_DESCRIPTORS: usize = 4;
 
 /// The status of an exec.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ pub const EXEC: u8 = b'x';
 pub const PAUSE: u8 = b'p';
 /// Request tag without arguments. See `pod_namespaces` for the attached socket.
 pub const USER_NAMESPACE: u8 = b'u';
-/// Request tag without arguments. The fds are the socket of `host_command`, stdout and stderr.
+/// Request tag without arguments. The fds are the socket of `host_command`, then its three streams.
 pub const HOST_COMMAND: u8 = b'h';
 /// The option of a spawner for host processes. Its requests carry the container directory as the
 /// second fd instead of as a path, which may not exist in its mount namespace.

@@ -161,12 +161,12 @@ fn accept_requests(socket: OwnedFd, is_host: bool) -> io::Result<()> {
     }
 }
 
-fn run_host_command(socket: OwnedFd, mut streams: impl Iterator<Item = OwnedFd>) -> ! {
+fn run_host_command(socket: OwnedFd, streams: impl Iterator<Item = OwnedFd>) -> ! {
     let _ = nix::unistd::setsid();
     signals::restore_defaults();
-    let served = (streams.next().zip(streams.next()))
-        .map(|(stdout, stderr)| host_command::serve(&socket.into(), stdout, stderr));
-    sys::process::exit(if matches!(served, Some(Ok(()))) { 0 } else { 1 })
+    let streams = Vec::from_iter(streams.map(File::from)).try_into();
+    let served = streams.map(|streams| host_command::serve(&socket.into(), streams));
+    sys::process::exit(if matches!(served, Ok(Ok(()))) { 0 } else { 1 })
 }
 
 fn run_shim(request: &[u8], report: OwnedFd, stdin: Option<OwnedFd>) -> ! {
