@@ -110,6 +110,10 @@ pub struct NodeOptions {
     /// TimeoutStopSec of the systemd unit 50 seconds above it.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub shutdown_grace_period: Duration,
+    /// Treat every stop as a shutdown of the host, which terminates the node's Pods. Use it where
+    /// they cannot outlive this process, as in a container. The container image sets it.
+    #[arg(long)]
+    pub shutdown_on_exit: bool,
 }
 
 impl NodeOptions {

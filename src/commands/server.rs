@@ -18,7 +18,7 @@ use crate::{
     },
     data_dir::{self, reserve},
     host::default_node_name,
-    node::{orphans, ownership, runtime::is_host_shutting_down},
+    node::{orphans, ownership, shutdown::is_host_shutting_down},
     personal::{
         gpus, idle,
         record::{ServerRecord, ServerState},
@@ -62,6 +62,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         memory_limit: options.store.memory_limit,
         listen: options.listen,
         run_agent: !options.no_agent,
+        is_single_node: options.personal.is_server,
         controllers: (!options.no_controllers).then(|| piecework_controllers::Options {
             node_monitor_grace_period: options.node_monitor_grace_period,
             node_monitor_period: options.node_monitor_period,
@@ -138,7 +139,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         never = reserve::hold(&directory, async || find_need(&client).await) => match never {},
         () = idle::wait(&client, &directory), if is_personal => {}
     }
-    if !options.no_agent && is_host_shutting_down().await {
+    if !options.no_agent && (options.node.shutdown_on_exit || is_host_shutting_down().await) {
         control_plane.begin_host_shutdown(options.node.shutdown_grace_period);
     }
     let running = control_plane.stop(false).await?;

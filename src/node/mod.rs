@@ -3,6 +3,7 @@
 pub mod orphans;
 pub mod ownership;
 pub mod runtime;
+pub mod shutdown;
 
 use tokio::task::JoinError;
 

@@ -5,7 +5,7 @@ use std::{
     fs,
     net::TcpListener,
     path::Path,
-    process::{Child, Stdio},
+    process::{Child, Command, Stdio},
 };
 
 use libtest_mimic::Trial;
@@ -45,6 +45,8 @@ pub fn list_trials() -> Vec<Trial> {
         trial("agent_with_unresponsive_server", agent_with_unresponsive_server),
         trial("agent_restarted_without_server", agent_restarted_without_server),
         trial("smoke::power_loss", power_loss),
+        trial("stopped_container_ends_pods", stopped_container_ends_pods),
+        trial("killed_container_starts_nothing_twice", killed_container_starts_nothing_twice),
     ]
 }
 
@@ -148,6 +150,49 @@ fn power_loss(directory: &Path) {
     boot(directory, || {
         let (_server, k) = start_server(directory, &[]);
         check_init_rerun(&k);
+    });
+}
+
+/// Like [`boot`] for a container, which has no systemd and keeps the kernel's boot ID.
+fn start_container(directory: &Path, work: impl FnOnce() + Send) {
+    boot(directory, || {
+        let script = "umount /proc/sys/kernel/random/boot_id && rm /run/bin/systemctl";
+        assert!(Command::new("sh").args(["-c", script]).status().unwrap().success());
+        work();
+    });
+}
+
+fn stopped_container_ends_pods(directory: &Path) {
+    import_busybox(&directory.join("server"));
+    start_container(directory, || {
+        let (mut server, k) = start_server(directory, &[GRACE_PERIOD_FLAG, "--shutdown-on-exit"]);
+        start_cases(&k, &CASES, |_, manifest| manifest);
+        server.terminate();
+    });
+    start_container(directory, || {
+        let (_server, k) = start_server(directory, &[]);
+        check_cases(&k);
+    });
+}
+
+fn killed_container_starts_nothing_twice(directory: &Path) {
+    import_busybox(&directory.join("server"));
+    start_container(directory, || {
+        let (mut server, k) = start_server(directory, &[]);
+        k.ok(&["run", "once", "--image=busybox", "--restart=Never", "--", "sleep", "3600"]);
+        k.wait("condition=Ready", "pod/once");
+        server.kill();
+    });
+    // As if the kill had come before the agent's report, only the runtime knows of the start.
+    start_container(directory, || {
+        let (mut server, k) = start_server(directory, &["--no-agent"]);
+        let patch = r#"[{"op": "replace", "path": "/status", "value": {"phase": "Pending"}}]"#;
+        k.ok(&["patch", "pod/once", "--subresource=status", "--type=json", "--patch", patch]);
+        server.terminate();
+    });
+    start_container(directory, || {
+        let (_server, k) = start_server(directory, &[]);
+        k.wait("jsonpath={.status.phase}=Failed", "pod/once");
     });
 }
 

@@ -43,7 +43,8 @@ use crate::{
     host::{default_node_name, find_source_address},
     node::{
         describe_exit, ownership,
-        runtime::{EmbeddedOptions, NodeRuntime, check_privileges, is_host_shutting_down},
+        runtime::{EmbeddedOptions, NodeRuntime, check_privileges},
+        shutdown::is_host_shutting_down,
     },
     process::signals,
 };
@@ -118,7 +119,7 @@ async fn run(
         let grace = options.node.shutdown_grace_period;
         if options.temporary {
             host_shutdown.begin(grace.min(temporary::MAX_GRACE_PERIOD));
-        } else if is_host_shutting_down().await {
+        } else if options.node.shutdown_on_exit || is_host_shutting_down().await {
             host_shutdown.begin(grace);
         }
     };

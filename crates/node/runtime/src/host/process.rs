@@ -156,6 +156,23 @@ pub fn boot_id() -> &'static str {
     })
 }
 
+/// Returns an ID that changes whenever all processes and mounts are lost: at a reboot, and at a
+/// restart of the container that this process runs in, which keeps the boot ID.
+pub fn incarnation_id() -> &'static str {
+    /// `PROC_PID_INIT_INO`, the same on every kernel.
+    const HOST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
+    static INCARNATION: OnceLock<String> = OnceLock::new();
+    INCARNATION.get_or_init(|| {
+        let is_nested = rustix::fs::stat("/proc/self/ns/pid")
+            .is_ok_and(|namespace| namespace.st_ino != HOST_PID_NAMESPACE);
+        // The kernel reuses the numbers of namespaces, so only the start time tells two apart.
+        match read_stat(1) {
+            Ok(init) if is_nested => format!("{}+{}", boot_id(), init.starttime),
+            _ => boot_id().to_owned(),
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -17,7 +17,7 @@ use super::{
     checksum,
     records::{self, StartIntent, list_names},
 };
-use crate::{Error, error::Context as _, host::process};
+use crate::{Error, error::Context as _};
 
 /// Maximum number of blank files kept for reuse.
 const MAX_POOLED_FILES: usize = 32;
@@ -74,7 +74,7 @@ impl IntentFiles {
                     files
                         .used
                         .insert(intent.spec.id.clone(), IntentFile { path, synced_bytes: None });
-                    lost.extend((intent.boot != process::boot_id()).then_some(intent));
+                    lost.extend(intent.predates_boot().then_some(intent));
                 }
                 _ => fs::remove_file(&path).context(|| format!("delete {}", path.display()))?,
             }

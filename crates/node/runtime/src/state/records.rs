@@ -18,7 +18,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     Error,
     error::Context as _,
-    host::{cgroup::CgroupLayout, process::ProcessIdentity},
+    host::{
+        cgroup::CgroupLayout,
+        process::{ProcessIdentity, incarnation_id},
+    },
 };
 
 /// The container's specification; written by the agent and durable before the shim is started.
@@ -69,7 +72,7 @@ pub struct StartIntent {
     pub shared_cgroup: Option<String>,
     /// A process whose PID namespace to join, or `None` for a private one or the host's.
     pub processes: Option<ProcessIdentity>,
-    /// The boot ID at the time of writing. After a reboot, it is unknown whether the container ran.
+    /// The [`incarnation_id`] at the time of writing.
     pub boot: String,
     /// The bottom layer of every container.
     pub base: PathBuf,
@@ -83,6 +86,12 @@ pub struct StartIntent {
 }
 
 impl StartIntent {
+    /// Returns whether the host, or the container that serves as one, has restarted since. It is
+    /// then unknown whether the container ran.
+    pub fn predates_boot(&self) -> bool {
+        self.boot != incarnation_id()
+    }
+
     /// Returns whether the container starts in a new PID namespace, invisible to other containers.
     pub fn has_private_pid_namespace(&self) -> bool {
         !self.sandbox.spec.host_pid && !self.shares_processes()

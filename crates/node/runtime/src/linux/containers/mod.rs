@@ -256,7 +256,7 @@ impl RuntimeState {
             shared_cgroup,
             processes,
             sandbox,
-            boot: process::boot_id().to_owned(),
+            boot: process::incarnation_id().to_owned(),
             base: self.directories.base(),
             mount_point: self.directories.mount_point(),
             root,

@@ -107,7 +107,7 @@ impl ContainerHandle {
                 return Ok(ObservedState::Orphaned);
             }
             // Claims are not synced, so after a reboot a missing claim proves nothing.
-            None if self.intent.boot != process::boot_id() => return Ok(ObservedState::Orphaned),
+            None if self.intent.predates_boot() => return Ok(ObservedState::Orphaned),
             None => return Ok(ObservedState::Unclaimed),
             Some(ShimClaim::Abandoned) => return Ok(ObservedState::Orphaned),
             Some(ShimClaim::Shim(shim)) => shim,
@@ -408,7 +408,7 @@ fn mark_lost(directory: &Path, intent: &StartIntent, layout: &CgroupLayout) -> R
     }
     overlay::discard(&intent.root);
     let exit = Exit {
-        fault: (intent.boot != process::boot_id()).then_some(NodeFault::Rebooted),
+        fault: intent.predates_boot().then_some(NodeFault::Rebooted),
         ..Exit::lost(running.map(|running| running.started_at), clock::now())
     };
     records::write(&directory.join(records::EXIT), &exit, true)
