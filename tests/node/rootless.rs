@@ -249,6 +249,15 @@ fn only_uid_0_is_available_without_subordinate_ids() {
         "{}",
         text(&rejected)
     );
+    let rejected = env.run(&job("group", "", "Never", "id").replace(
+        "      containers:",
+        "      securityContext: {fsGroup: 7}\n      volumes: [{name: v, emptyDir: {}}]\n      \
+         containers:",
+    ));
+    let message = text(&rejected);
+    assert_eq!(rejected.status.code(), Some(2), "{message}");
+    assert!(message.contains("fsGroup 7") && message.contains("/etc/subuid"), "{message}");
+    assert!(!message.contains("--volume"), "{message}");
     env.assert_no_leaks();
 }
 

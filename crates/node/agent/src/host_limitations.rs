@@ -5,11 +5,14 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PodSpec, Volume};
-use piecework_runtime::host::features::{self, IDS_PER_POD, Unavailable};
+use piecework_runtime::host::{
+    features::{self, IDS_PER_POD, Unavailable},
+    rootless,
+};
 
 use crate::{
     pod::spec::all_containers,
-    resolve::{huge_pages, nfs::NfsExport},
+    resolve::{huge_pages, nfs::NfsExport, volumes::fs_group},
     volumes::{hugetlbfs, nfs},
 };
 
@@ -46,6 +49,7 @@ pub fn find_host_limitations(
         }));
     };
     record("spec.runtimeClassName", None, handler.map_or(Ok(()), features::check_handler));
+    record("spec.securityContext.fsGroup", None, check_fs_group(spec));
     if spec.host_users == Some(false) {
         record("spec.hostUsers", None, features::check_user_namespaces());
         record("spec.hostUsers", None, check_user_namespace_conflicts(spec));
@@ -85,6 +89,21 @@ fn check_volume(
     match volume.nfs.as_ref().or_else(claimed) {
         Some(source) => nfs::find_mount_helper(&NfsExport::new(spec, source, &[])?).map(drop),
         None => Ok(()),
+    }
+}
+
+/// Checks that the Pod's volumes can be given to its `fsGroup`, which a rootless node may lack.
+pub(crate) fn check_fs_group(spec: &PodSpec) -> Result<(), Unavailable> {
+    let changes_group = |volume: &Volume| {
+        volume.host_path.is_none() && volume.nfs.is_none() && volume.image.is_none()
+    };
+    let group = fs_group(spec).filter(|_| spec.volumes.iter().flatten().any(changes_group));
+    match group.map(|group| (group, rootless::read_max_gid())) {
+        Some((group, max_id)) if group > max_id => Err(Unavailable {
+            cause: format!("fsGroup {group} is not mapped (the highest ID is {max_id})"),
+            remedy: rootless::SUBID_HINT,
+        }),
+        _ => Ok(()),
     }
 }
 

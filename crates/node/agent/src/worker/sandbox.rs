@@ -15,7 +15,7 @@ use crate::{
     context::{Context, events, permits::StartKind},
     eviction::runaways,
     host::{disk, paths::parse_log_directory_uid},
-    host_limitations::check_user_namespace_conflicts,
+    host_limitations::{check_fs_group, check_user_namespace_conflicts},
     network::{policy::PolicyError, state::NetworkError},
     node_status::self_check,
     pod::observed::{Observation, VolumeState},
@@ -98,6 +98,7 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Sandb
     let account = account::find(context, pod).await?;
     if account.is_none() {
         check_user_namespace_conflicts(spec)?;
+        check_fs_group(spec)?;
     }
     let own_network = spec.host_network != Some(true);
     let uses_cluster_dns = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
