@@ -24,6 +24,7 @@ pub fn needs_host_resolv_conf(spec: &PodSpec, cluster: Option<&ClusterDns>) -> b
     match (resolve_policy(spec), cluster) {
         ("None", _) => false,
         ("ClusterFirst", Some(_)) => true,
+        (_, Some(_)) if spec.host_network != Some(true) => true,
         _ => spec.dns_config.is_some(),
     }
 }
@@ -66,6 +67,12 @@ pub fn build_resolv_conf(pod: &Pod, cluster: Option<&ClusterDns>, host: &str) ->
                 searches,
                 options: vec![CLUSTER_NDOTS.into()],
             }
+        }
+        // The cluster's server can forward to a resolver on the host's loopback, such as Docker's.
+        (_, Some(cluster))
+            if spec.host_network != Some(true) && ResolvConf::parse(host).servers.is_empty() =>
+        {
+            ResolvConf { servers: vec![cluster.server.to_string()], ..ResolvConf::parse(host) }
         }
         _ if config.is_none() => return None,
         _ => ResolvConf::parse(host),
@@ -234,6 +241,19 @@ mod tests {
             json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": spec}),
         )
         .unwrap()
+    }
+
+    #[test]
+    fn default_policy_uses_the_cluster_if_no_server_of_the_host_is_reachable() {
+        let cluster = ClusterDns {
+            domain: "cluster.local".into(),
+            server: std::net::Ipv4Addr::new(10, 4, 0, 1),
+        };
+        let pod = pod(json!({"dnsPolicy": "Default"}));
+        assert_eq!(
+            build_resolv_conf(&pod, Some(&cluster), "search corp.example\n").as_deref(),
+            Some("search corp.example\nnameserver 10.4.0.1\n")
+        );
     }
 
     #[test]
