@@ -6,11 +6,13 @@ use clap::{Args, ValueEnum};
 
 const EXAMPLES: &str = "\
 Run it as the user who will run Jobs, because root and other users need different things.
+It gives one verdict for --host commands and one for containers, and exits with 1 unless both
+can run.
 
 Examples:
   piecework doctor
   sudo piecework doctor --data-dir /srv/piecework
-  piecework doctor -o json";
+  piecework doctor -o json | jq -e .host";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]

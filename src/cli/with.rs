@@ -35,7 +35,8 @@ pub struct WithOptions {
     /// filesystem.
     #[arg(long)]
     pub allow_host_image: bool,
-    /// Allow --host, which runs programs directly on the host. Always allowed without root.
+    /// Allow --host, which runs programs directly on the host. Without root, this is always
+    /// allowed. The flag also lets the server start if it cannot run containers.
     #[arg(long)]
     pub allow_host_processes: bool,
     /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be

@@ -102,9 +102,11 @@ fn to_server_flags(options: &ImageOptions) -> ServerFlags {
 
 /// Returns `--data-dir` if it does not exist and the subcommand must not create it.
 pub fn find_missing_directory(options: &ImageOptions) -> Option<&Path> {
-    let adds_images =
-        matches!(options.command, ImageCommand::Import { .. } | ImageCommand::Pull { .. });
-    options.data_dir.as_deref().filter(|directory| !adds_images && !directory.exists())
+    options.data_dir.as_deref().filter(|directory| !adds_images(options) && !directory.exists())
+}
+
+fn adds_images(options: &ImageOptions) -> bool {
+    matches!(options.command, ImageCommand::Import { .. } | ImageCommand::Pull { .. })
 }
 
 /// Runs an image subcommand.
@@ -115,6 +117,9 @@ pub fn find_missing_directory(options: &ImageOptions) -> Option<&Path> {
 pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
     if let Some(directory) = find_missing_directory(&options) {
         bail!("data directory {} does not exist", directory.display());
+    }
+    if options.local && adds_images(&options) {
+        crate::doctor::refusal::check_containers()?;
     }
     let mut target = ImageTarget::default();
     if !options.local {

@@ -61,6 +61,8 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
     if !is_service(&arguments.command) {
         process.error_code = REJECTED;
     }
+    process.is_server =
+        matches!(arguments.command, Command::Server(_) | Command::Agent(_) | Command::With(_));
     for warning in &arguments.warnings {
         tracing::warn!("{warning}");
     }

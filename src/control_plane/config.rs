@@ -37,6 +37,8 @@ pub struct ControlPlaneConfig {
     pub listen: SocketAddr,
     /// Whether to run a node agent in this process.
     pub run_agent: bool,
+    /// Whether no other node will join, so that what this one cannot run is rejected.
+    pub is_single_node: bool,
     /// Options for the controllers and the scheduler, or `None` to disable them.
     pub controllers: Option<piecework_controllers::Options>,
     pub node_name: String,
@@ -90,6 +92,7 @@ impl ControlPlaneConfig {
             history: None,
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             run_agent: false,
+            is_single_node: true,
             controllers: Some(controllers),
             node_name: default_node_name(),
             registries: RegistryConfig::default(),

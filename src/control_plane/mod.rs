@@ -49,6 +49,7 @@ use self::{config::ControlPlaneConfig, signer::LocalSigner, store::StoreConfig};
 use crate::{
     client::kubeconfig::ADMINISTRATOR,
     data_dir,
+    doctor::refusal::find_refusal,
     host::{detect_node_address, generate_process_identity},
     node::{
         describe_exit,
@@ -552,6 +553,12 @@ async fn start_apiserver(
         apiserver.restrict_webhooks(move |webhook| {
             policy.check(webhook).err().map(|refusal| refusal.to_string())
         });
+    }
+    if config.run_agent
+        && config.is_single_node
+        && let Some(refusal) = find_refusal(&config.state_dir.join("node"), config.lifetime)
+    {
+        apiserver.refuse_containers(refusal);
     }
     if let Some(tolerations) = config.tolerations {
         apiserver.tolerate_lost_nodes(tolerations);

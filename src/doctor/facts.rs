@@ -30,6 +30,9 @@ pub const MAX_USER_NAMESPACES: &str = "user.max_user_namespaces";
 pub const UNPRIVILEGED_CLONE: &str = "kernel.unprivileged_userns_clone";
 /// Enabled by default since Ubuntu 24.04.
 pub const APPARMOR_RESTRICTION: &str = "kernel.apparmor_restrict_unprivileged_userns";
+/// The values with which these settings can deny user namespaces.
+const RESTRICTIONS: [(&str, u64); 3] =
+    [(MAX_USER_NAMESPACES, 0), (UNPRIVILEGED_CLONE, 0), (APPARMOR_RESTRICTION, 1)];
 
 const PROGRAMS: [&str; 5] = ["nft", "newuidmap", "newgidmap", "slirp4netns", "usermod"];
 /// Created by Docker, Podman and systemd-nspawn.
@@ -58,6 +61,8 @@ pub struct HostFacts {
     pub is_local_user: bool,
     /// Whether root's commands must be prefixed with `sudo` in the caller's shell.
     pub needs_sudo: bool,
+    /// Whether `systemd-run --user` can reach a service manager.
+    pub has_user_manager: bool,
     pub missing_capability: Option<&'static str>,
     pub missing_programs: BTreeSet<&'static str>,
     /// The settings above that this kernel has.
@@ -101,25 +106,21 @@ impl HostFacts {
             .filter(|mount| existing.starts_with(&mount.mount_point))
             .max_by_key(|mount| mount.mount_point.as_os_str().len())
             .map_or(("unknown".into(), "/".into()), |mount| (mount.kind, mount.mount_point));
-        let read_sysctl = |name: &'static str| {
-            Some((name, read(&format!("/proc/sys/{}", name.replace('.', "/"))).parse().ok()?))
-        };
         Ok(Self {
             kernel_release: read("/proc/sys/kernel/osrelease"),
             package_manager: PackageManager::detect(&read("/etc/os-release")),
             executable: std::env::current_exe()?,
-            in_container: CONTAINER_MARKERS.iter().any(|path| Path::new(path).exists()),
+            in_container: is_in_container(),
             in_user_namespace: rootless::is_active(),
             uid: uid.as_raw(),
             is_local_user: (read("/etc/passwd").lines())
                 .any(|line| line.split(':').next() == Some(&user)),
             needs_sudo: !uid.is_root() || std::env::var_os("SUDO_USER").is_some(),
+            has_user_manager: std::env::var_os("XDG_RUNTIME_DIR")
+                .is_some_and(|directory| Path::new(&directory).join("systemd/private").exists()),
             missing_capability: probe::find_missing_capability(),
             missing_programs: PROGRAMS.into_iter().filter(|name| !is_installed(name)).collect(),
-            sysctls: [MAX_USER_NAMESPACES, UNPRIVILEGED_CLONE, APPARMOR_RESTRICTION]
-                .into_iter()
-                .filter_map(read_sysctl)
-                .collect(),
+            sysctls: read_sysctls(),
             has_subordinate_ids: rootless_session::has_subordinate_ids(),
             subordinate_ranges: ["/etc/subuid", "/etc/subgid"].map(read).join("\n"),
             can_open_tun: File::options().read(true).write(true).open("/dev/net/tun").is_ok(),
@@ -135,6 +136,29 @@ impl HostFacts {
             has_team_server: crate::team::find_socket_path().exists(),
         })
     }
+}
+
+pub(super) fn is_in_container() -> bool {
+    CONTAINER_MARKERS.iter().any(|path| Path::new(path).exists())
+}
+
+pub(super) fn read_sysctls() -> BTreeMap<&'static str, u64> {
+    let read_sysctl = |(name, _): (&'static str, u64)| {
+        Some((name, read(&format!("/proc/sys/{}", name.replace('.', "/"))).parse().ok()?))
+    };
+    RESTRICTIONS.into_iter().filter_map(read_sysctl).collect()
+}
+
+/// Returns the settings that can explain why user namespaces are denied.
+pub(super) fn find_restrictions(
+    sysctls: &BTreeMap<&str, u64>,
+    in_container: bool,
+) -> Vec<(&'static str, u64)> {
+    (RESTRICTIONS.into_iter())
+        .filter(|(name, value)| sysctls.get(name) == Some(value))
+        // A container shows the host's setting, but its engine chooses the profile.
+        .filter(|(name, _)| !(in_container && *name == APPARMOR_RESTRICTION))
+        .collect()
 }
 
 fn read(path: &str) -> String {

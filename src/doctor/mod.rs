@@ -1,15 +1,17 @@
 //! Finds out whether this host can run Jobs, and how to fix it if not.
 //!
 //! [`facts`] reads the host's settings and starts [`probes`], a child process that tries the
-//! privileged operations. [`checks`] is a pure function from those facts to a [`report`].
+//! privileged operations and runs real Jobs. [`checks`] is a pure function from those facts to a
+//! [`report`]. Other commands explain with [`refusal`] that containers cannot run.
 
 pub mod checks;
-mod container;
 pub mod facts;
 mod firewall;
 mod packages;
 pub mod probes;
+pub mod refusal;
 pub mod report;
+mod trial;
 
 use piecework_telemetry::format_error_chain;
 

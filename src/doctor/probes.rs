@@ -1,9 +1,11 @@
-//! Tries the runtime's privileged operations in a child process.
+//! Runs two test Jobs and tries the runtime's privileged operations, in a child process.
 //!
-//! Entering a user namespace cannot be undone, even if it fails halfway. The child also has its own
-//! mount and network namespaces, which keep the test container away from a running server.
+//! The Jobs show whether the host works, and the single operations show why not. Entering a user
+//! namespace cannot be undone, even if it fails halfway. As root, the child has its own mount and
+//! network namespaces, which keep the test container away from a running server.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsString,
     fs, io,
     path::Path,
@@ -24,7 +26,7 @@ use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::container;
+use super::trial;
 use crate::{data_dir, process};
 
 /// The first argument that makes the binary the probe process.
@@ -45,6 +47,8 @@ pub enum Probe<T = ()> {
 pub struct ProbeResults {
     /// Why the data directory cannot be used.
     pub data_dir_error: Option<String>,
+    /// Whether the filesystem that would hold the runner forbids executing it.
+    pub is_noexec: bool,
     /// Includes a user namespace unless the user is root.
     pub namespaces: Probe,
     /// The highest group ID that containers can use.
@@ -55,6 +59,7 @@ pub struct ProbeResults {
     pub overlay: Probe,
     pub nftables: Probe,
     pub firewall: Probe<AllowedTraffic>,
+    pub host: Probe,
     pub container: Probe,
 }
 
@@ -94,20 +99,36 @@ fn print_results(data_dir: &Path) -> anyhow::Result<()> {
         create_scratch(&std::env::temp_dir())
     });
     if let Ok(scratch) = scratch {
-        try_operations(scratch.path(), &mut results)?;
-        piecework_fs::remove_tree(scratch.path())
-            .with_context(|| format!("failed to remove {}", scratch.path().display()))?;
+        let local = data_dir::local::prepare(scratch.path()).unwrap_or_else(|error| {
+            results.data_dir_error = Some(error.to_string());
+            scratch.path().to_owned()
+        });
+        try_operations(scratch.path(), &local, &mut results)?;
+        for path in BTreeSet::from([scratch.path(), &local]) {
+            piecework_fs::remove_tree(path)
+                .with_context(|| format!("failed to remove {}", path.display()))?;
+        }
     }
     // The parent is gone if it was interrupted.
     let _ = serde_json::to_writer(io::stdout(), &results);
     Ok(())
 }
 
-fn try_operations(scratch: &Path, results: &mut ProbeResults) -> anyhow::Result<()> {
-    if data_dir::is_root() {
-        results.firewall = record(probe::try_firewall());
+/// `scratch` stands in for the data directory, and `local` has this host's state for it.
+fn try_operations(scratch: &Path, local: &Path, results: &mut ProbeResults) -> anyhow::Result<()> {
+    let is_root = data_dir::is_root();
+    let is_usable = results.data_dir_error.is_none();
+    if is_usable {
+        results.is_noexec = piecework_runner::install::is_noexec(local);
+        results.host = record(trial::run_on_host(scratch));
     }
-    let session = match enter_namespaces(scratch) {
+    if is_root {
+        results.firewall = record(probe::try_firewall());
+    } else if is_usable {
+        // The command has to enter its own namespaces, as it does for the user.
+        results.container = record(trial::run_in_container(scratch));
+    }
+    let session = match enter_namespaces(scratch, local) {
         Ok(session) => session,
         Err(error) => {
             results.namespaces = record(Err(error));
@@ -119,35 +140,31 @@ fn try_operations(scratch: &Path, results: &mut ProbeResults) -> anyhow::Result<
     results.has_slirp = session.as_ref().map(RootlessSession::has_started_slirp);
     results.has_overlayfs = Some(probe::has_overlayfs());
     results.nftables = record(probe::try_nftables());
-    if results.data_dir_error.is_none() {
-        results.overlay = record(probe::try_overlay(&scratch.join("overlay")));
+    if is_usable {
+        results.overlay = record(probe::try_overlay(&local.join("overlay")));
     }
-    if results.overlay == Probe::Passed(()) {
-        results.container = record(run_container(scratch));
+    if is_root && results.overlay == Probe::Passed(()) {
+        results.container = record(trial::run_in_container(scratch));
     }
     // A runtime that failed to open or close leaves mounts, which would keep the session alive.
     for entry in piecework_runtime::mounts::list()?.iter().rev() {
-        if entry.mount_point.starts_with(scratch) {
+        if entry.mount_point.starts_with(local) {
             let _ = unmount(&entry.mount_point, UnmountFlags::DETACH);
         }
     }
     Ok(session.map_or(Ok(()), RootlessSession::close)?)
 }
 
-fn enter_namespaces(scratch: &Path) -> anyhow::Result<Option<RootlessSession>> {
+fn enter_namespaces(scratch: &Path, local: &Path) -> anyhow::Result<Option<RootlessSession>> {
     if !data_dir::is_root() {
-        return Ok(Some(rootless_session::enter(scratch, scratch)?));
+        return Ok(Some(rootless_session::enter(scratch, local)?));
     }
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)
         .context("cannot create namespaces")?;
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
         .context("cannot change the mount at /")?;
+    probe::set_up_loopback().context("cannot set up the loopback interface")?;
     Ok(None)
-}
-
-fn run_container(scratch: &Path) -> anyhow::Result<()> {
-    let executor = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    executor.block_on(container::run(scratch))
 }
 
 /// Creates a directory where `data_dir` is or would be, without creating `data_dir`.

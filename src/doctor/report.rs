@@ -12,7 +12,7 @@ pub enum Status {
     Ok,
     /// Jobs run, but a feature is missing.
     Warning,
-    /// Jobs cannot run.
+    /// Containers or `--host` commands cannot run.
     Failure,
     /// The check does not apply, or depends on one that failed.
     Skipped,
@@ -58,6 +58,10 @@ pub struct CheckResult {
 pub struct Report {
     /// Whether no check failed.
     pub ok: bool,
+    /// Whether `--host` commands can run.
+    pub host: bool,
+    /// Whether containers can run.
+    pub containers: bool,
     pub checks: Vec<CheckResult>,
 }
 
@@ -78,11 +82,12 @@ impl fmt::Display for Report {
             check.finding.fix.iter().try_for_each(|command| writeln!(out, "  {command}"))?;
         }
         let has_warnings = self.checks.iter().any(|check| check.finding.status == Status::Warning);
-        let verdict = match (self.ok, has_warnings) {
-            (false, _) => "This host cannot run Jobs until the failures are fixed.",
-            (true, true) => "This host can run Jobs, with the limitations above.",
-            (true, false) => "This host can run Jobs.",
+        let containers = match (self.containers, has_warnings) {
+            (false, _) => "cannot run here until the failures are fixed",
+            (true, true) => "can run here, with the limitations above",
+            (true, false) => "can run here",
         };
-        writeln!(out, "\n{verdict}")
+        let host = if self.host { "can" } else { "cannot" };
+        writeln!(out, "\nCommands with --host {host} run here.\nContainers {containers}.")
     }
 }

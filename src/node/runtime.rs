@@ -4,7 +4,6 @@ use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use anyhow::{Context, bail};
@@ -33,8 +32,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{cli::node::RuntimeChoice, data_dir};
 
-/// How long to wait for systemd to report whether the host is shutting down.
-const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The agent's `oom_score_adj`, the same as the kubelet's.
 const AGENT_OOM_SCORE: i32 = -999;
 
@@ -267,11 +264,9 @@ pub fn build_node_labels(host_image: bool, host_processes: bool) -> BTreeMap<Str
 ///
 /// Fails with the missing privilege or kernel feature.
 pub fn check_privileges(host_processes: bool, lifetime: Lifetime) -> anyhow::Result<()> {
-    match piecework_runtime::check_privileges() {
-        Err(error) if !host_processes => return Err(crate::doctor::suggest(error)),
-        Err(_) if lifetime == Lifetime::Persistent => tracing::warn!(
-            "this node cannot run containers, only --host commands; see `piecework doctor`"
-        ),
+    match crate::doctor::refusal::check_containers() {
+        Err(error) if !host_processes => return Err(error.into()),
+        Err(error) if lifetime == Lifetime::Persistent => tracing::warn!("{error}"),
         _ => {}
     }
     Ok(())
@@ -284,13 +279,4 @@ fn lower_oom_score() {
     if std::fs::read_to_string(SCORE).is_ok_and(|score| score.trim() == "0") {
         let _ = std::fs::write(SCORE, AGENT_OOM_SCORE.to_string());
     }
-}
-
-/// Returns whether systemd reports that the host is shutting down, or `false` if it does not
-/// respond.
-pub async fn is_host_shutting_down() -> bool {
-    let mut command = tokio::process::Command::new("systemctl");
-    command.arg("is-system-running").kill_on_drop(true);
-    let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output()).await;
-    matches!(output, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
 }

@@ -21,11 +21,18 @@ use nix::sys::{
     stat::{Mode, umask},
 };
 use piecework_manifests::error::{FAILED, INTERRUPTED};
-use piecework_runtime::linux::rootless_session::{self, RootlessSession};
+use piecework_runtime::{
+    Error,
+    linux::rootless_session::{self, RootlessSession},
+};
 use piecework_telemetry::{LogQueue, format_error_chain};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{cli::config::LogFormat, data_dir};
+use crate::{
+    cli::config::LogFormat,
+    data_dir,
+    doctor::{self, refusal::NoContainers},
+};
 
 /// How long blocking tasks may delay the exit after the command has finished.
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +57,7 @@ pub fn bootstrap() -> Option<ExitCode> {
         return Some(code.into());
     }
     raise_open_file_limit();
-    if let Some(code) = crate::doctor::probes::dispatch(&arguments) {
+    if let Some(code) = doctor::probes::dispatch(&arguments) {
         return Some(code);
     }
     piecework_store::embedded::prevent_sparse_files();
@@ -97,6 +104,8 @@ pub struct Process {
     rootless: Option<RootlessSession>,
     /// The exit code after [`Self::report_error`].
     pub error_code: u8,
+    /// Whether the command needs `--allow-host-processes` to start without containers.
+    pub is_server: bool,
 }
 
 impl Process {
@@ -117,7 +126,7 @@ impl Process {
     ) -> Self {
         let log = LogQueue::default();
         logging::init(verbosity, filter, log_format, log.clone());
-        Self { name, log, log_format, rootless: None, error_code: FAILED }
+        Self { name, log, log_format, rootless: None, error_code: FAILED, is_server: false }
     }
 
     /// Enters the user namespace of the data directory, unless the process runs as root.
@@ -131,8 +140,11 @@ impl Process {
         if !data_dir::is_root() {
             let path = data_dir::prepare(directory.take())?;
             let local = data_dir::local::prepare(&path)?;
-            self.rootless =
-                Some(rootless_session::enter(&path, &local).map_err(crate::doctor::suggest)?);
+            let session = rootless_session::enter(&path, &local).map_err(|error| match error {
+                Error::Unsupported(_) => NoContainers::from_missing_privileges(error).into(),
+                _ => doctor::suggest(error),
+            })?;
+            self.rootless = Some(session);
             *directory = Some(path);
         }
         Ok(())
@@ -145,7 +157,10 @@ impl Process {
 
     /// Prints `error` and its causes on one line, and returns the exit code for a failure.
     pub fn report_error(&mut self, error: &anyhow::Error) -> ExitCode {
-        let message = format_error_chain(&**error);
+        let mut message = format_error_chain(&**error);
+        if self.is_server && error.is::<NoContainers>() {
+            message.push_str("; to start without containers, add --allow-host-processes");
+        }
         let line = match self.log_format {
             LogFormat::Text => format!("{}: {message}\n", self.name),
             LogFormat::Json => logging::format_json_line(tracing::Level::ERROR, &message),

@@ -7,7 +7,7 @@ use std::{
 };
 
 use nix::sched::{CloneFlags, unshare};
-use piecework_fixture::{Server, copy_program, repository, text};
+use piecework_fixture::{Server, busybox_layout, copy_program, job, repository, text};
 use piecework_harness::{host_test, smoke_test};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -66,7 +66,7 @@ impl TestHost {
         let has_failure = checks.iter().any(|check| check["status"] == "failure");
         assert_eq!(output.status.code(), Some(has_failure.into()), "{report:#}");
         assert_eq!(report["ok"], !has_failure);
-        Report(checks)
+        Report { checks, verdicts: (report["host"] == true, report["containers"] == true) }
     }
 }
 
@@ -76,14 +76,18 @@ impl Drop for TestHost {
     }
 }
 
-struct Report(Vec<Value>);
+struct Report {
+    checks: Vec<Value>,
+    /// Whether `--host` commands can run, and whether containers can.
+    verdicts: (bool, bool),
+}
 
 impl Report {
     /// Asserts the status of a check, and returns its fix as a script.
     #[track_caller]
     fn expect(&self, name: &str, status: &str) -> String {
-        let check = self.0.iter().find(|check| check["name"] == name).unwrap();
-        assert_eq!(check["status"], status, "{name}: {:#?}", self.0);
+        let check = self.checks.iter().find(|check| check["name"] == name).unwrap();
+        assert_eq!(check["status"], status, "{name}: {:#?}", self.checks);
         serde_json::from_value::<Vec<String>>(check["fix"].clone()).unwrap().join("\n")
     }
 }
@@ -152,6 +156,40 @@ fn reports_everything_without_user_namespaces() {
     assert!(fix.starts_with("sudo sysctl -w user.max_user_namespaces="), "{fix}");
     report.expect("disk", "ok");
     report.expect("container", "skipped");
+    assert_eq!(report.verdicts, (true, false));
+}
+
+#[host_test(Root)]
+fn agrees_with_the_commands_about_a_noexec_data_directory() {
+    let host = TestHost::new();
+    assert_eq!(host.diagnose("").verdicts, (true, true));
+    host.run("mount -o remount,noexec home; : > ids");
+    for wrapper in ["", AS_NOBODY] {
+        let report = host.diagnose(wrapper);
+        assert_eq!(report.verdicts, (true, false));
+        let fix = report.expect("data-dir", "failure");
+        let choices = host.run(fix.lines().next().unwrap());
+        assert!(!choices.contains(host.directory.path().to_str().unwrap()), "{choices}");
+    }
+    fs::write(host.directory.path().join("job.yaml"), job("plain", "", "Never", "true")).unwrap();
+    host.run(&format!(
+        "./piecework image import --data-dir home/d '{}'
+         ./piecework run --data-dir home/d job.yaml
+         ./piecework run --data-dir home/d --host -- true",
+        busybox_layout().display()
+    ));
+    let output = host.try_run("./piecework run --data-dir home/d --image busybox -- true");
+    let message = text(&output);
+    assert_eq!(output.status.code(), Some(2), "{message}");
+    assert!(message.contains("noexec") && message.contains("--host commands can"), "{message}");
+    assert!(!message.contains("created"), "{message}");
+}
+
+#[host_test(Root)]
+fn nothing_runs_with_a_read_only_data_directory() {
+    let host = TestHost::new();
+    host.run("mount -o remount,ro home");
+    assert_eq!(host.diagnose("").verdicts, (false, false));
 }
 
 #[host_test(Root)]

@@ -14,6 +14,7 @@ use futures::StreamExt;
 use piecework_apiserver::HistoryMode;
 use piecework_cli::{Context, commands::why::report_unsuccessful, terminal::Terminal};
 use piecework_jobs::limits::CLEANUP_TIMEOUT;
+use piecework_runtime::linux::rootless_session;
 use tokio::{io::AsyncReadExt, net::unix::pipe, time::timeout};
 
 use super::signals;
@@ -43,7 +44,9 @@ pub fn prepare_process(process: &mut Process, options: &mut WithOptions) -> anyh
     signals::unblock()?;
     process::reset_umask();
     options.data_dir = options.data_dir.take().or_else(ephemeral::find_enclosing_data_dir);
-    process.enter_rootless(&mut options.data_dir)?;
+    if !data_dir::is_root() && (!options.allow_host_processes || rootless_session::is_available()) {
+        process.enter_rootless(&mut options.data_dir)?;
+    }
     process.start_log_thread();
     Ok(())
 }
@@ -109,8 +112,7 @@ fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlP
         registries: options.registries.to_config(),
         images_from: options.engine.images_from,
         host_image: options.allow_host_image,
-        host_processes: options.allow_host_processes
-            || piecework_runtime::linux::rootless_session::read_host_uid() != 0,
+        host_processes: options.allow_host_processes || rootless_session::read_host_uid() != 0,
         rlimits: options.default_ulimit,
         devices: options.devices.to_temporary_config(base),
         ..ControlPlaneConfig::ephemeral(directory.into(), StoreConfig::Temporary, controllers)

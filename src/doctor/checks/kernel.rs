@@ -6,6 +6,8 @@ use super::{Finding, HostFacts, PRIVILEGED_CONTAINER, run_as_root, write_file};
 use crate::doctor::packages::PackageManager;
 
 const USER_SERVICE_DIRECTORY: &str = "/etc/systemd/system/user@.service.d";
+const LOG_IN: &str =
+    "# first log in with ssh or at a console; su and sudo start no systemd user session";
 
 pub(super) fn check_version(facts: &HostFacts) -> Finding {
     let release = &facts.kernel_release;
@@ -40,10 +42,11 @@ pub(super) fn check_cgroups(facts: &HostFacts) -> Finding {
                 let list = "findmnt -lno TARGET -t cgroup,cgroup2";
                 report_unusable("mounted read-only", vec![format!("{list} | {remount}")])
             }
-            (true, true) => report_unusable(
-                "not delegated",
-                vec!["systemd-run --user --scope -p Delegate=yes \"$SHELL\"".into()],
-            ),
+            (true, true) => {
+                let mut fix = Vec::from_iter((!facts.has_user_manager).then(|| LOG_IN.into()));
+                fix.push("systemd-run --user --scope -p Delegate=yes \"$SHELL\"".into());
+                report_unusable("not delegated", fix)
+            }
             (true, false) => report_unusable(
                 "v1 is not delegated",
                 add_boot_parameters(facts, "systemd.unified_cgroup_hierarchy=1"),

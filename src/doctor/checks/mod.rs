@@ -40,11 +40,18 @@ pub fn evaluate(facts: &HostFacts) -> Report {
     ];
     let has_failure = findings.iter().any(|(_, finding)| finding.status == Status::Failure);
     let container = check_container(facts, has_failure);
-    let ok = !has_failure && container.status != Status::Failure;
-    findings.push(("container", container));
+    let host = check_host(facts);
+    let runs_host_commands = host.status == Status::Ok;
+    let runs_containers = !has_failure && container.status == Status::Ok;
+    findings.extend([("host", host), ("container", container)]);
     findings.extend(facts.team.as_ref().map(|team| ("team", check_team(team))));
     let checks = findings.into_iter().map(|(name, finding)| CheckResult { name, finding });
-    Report { ok, checks: checks.collect() }
+    Report {
+        ok: runs_host_commands && runs_containers,
+        host: runs_host_commands,
+        containers: runs_containers,
+        checks: checks.collect(),
+    }
 }
 
 fn check_team(team: &Result<TeamMember, SignInError>) -> Finding {
@@ -54,6 +61,14 @@ fn check_team(team: &Result<TeamMember, SignInError>) -> Finding {
             "you can submit to the namespace {namespace}; the other checks concern local runs"
         )),
         Err(error) => Finding::warning(error.to_string(), Vec::new()),
+    }
+}
+
+fn check_host(facts: &HostFacts) -> Finding {
+    match &facts.probes.host {
+        Probe::Passed(()) => Finding::ok("ran a test command with --host"),
+        Probe::Failed(error) => Finding::failure(format!("the test command failed: {error}"), []),
+        Probe::NotTried => Finding::skipped(BLOCKED),
     }
 }
 

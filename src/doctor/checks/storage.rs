@@ -12,7 +12,11 @@ const RECOMMENDED_FREE_BYTES: u64 = 1 << 30;
 pub(super) fn check_data_dir(facts: &HostFacts) -> Finding {
     let path = facts.data_dir.display();
     match &facts.probes.data_dir_error {
-        None => Finding::ok(format!("{path} is writable")),
+        None if facts.probes.is_noexec => Finding::failure(
+            format!("{path} is mounted noexec, so --image fails; only plain manifests run"),
+            choose_other_directory(),
+        ),
+        None => Finding::ok(format!("{path} is writable, on {}", facts.filesystem)),
         Some(error) => {
             Finding::failure(format!("cannot use {path}: {error}"), choose_other_directory())
         }
@@ -62,7 +66,7 @@ pub(super) fn check_overlay(facts: &HostFacts) -> Finding {
     }
     let filesystem = &facts.filesystem;
     let message = match &facts.probes.overlay {
-        Probe::Passed(()) => return Finding::ok(format!("mounted one on {filesystem}")),
+        Probe::Passed(()) => return Finding::ok("mounted one"),
         _ if filesystem == "overlay" => "the data directory is itself on overlayfs".into(),
         Probe::Failed(error) => format!("the data directory is on {filesystem}: failed to {error}"),
         Probe::NotTried => return Finding::skipped(BLOCKED),
@@ -76,7 +80,7 @@ pub(super) fn check_overlay(facts: &HostFacts) -> Finding {
 
 fn choose_other_directory() -> Vec<String> {
     vec![
-        "df -h -t ext4 -t xfs -t btrfs -t tmpfs  # choose a new DIR on one of these".into(),
-        "piecework doctor --data-dir DIR         # and the same for other commands".into(),
+        "findmnt -D -t ext4,xfs,btrfs,tmpfs -O nonoexec  # choose a new DIR on one of these".into(),
+        "piecework doctor --data-dir DIR                 # and the same for other commands".into(),
     ]
 }

@@ -9,8 +9,8 @@ use crate::doctor::{
     packages::PackageManager,
 };
 
-/// Returns the only problem of a healthy rootless host after `change`, as `NAME STATUS: FIX`.
-fn diagnose(change: impl FnOnce(&mut HostFacts)) -> String {
+/// Returns the report for a healthy rootless host after `change`.
+fn evaluate_changed(change: impl FnOnce(&mut HostFacts)) -> Report {
     let mut facts = HostFacts {
         kernel_release: "5.12.0".into(),
         package_manager: Some(PackageManager::Dnf),
@@ -23,8 +23,15 @@ fn diagnose(change: impl FnOnce(&mut HostFacts)) -> String {
         ..Default::default()
     };
     facts.probes.namespaces = Probe::Passed(());
+    facts.probes.host = Probe::Passed(());
+    facts.probes.container = Probe::Passed(());
     change(&mut facts);
-    let report = evaluate(&facts);
+    evaluate(&facts)
+}
+
+/// Returns the only problem of a healthy rootless host after `change`, as `NAME STATUS: FIX`.
+fn diagnose(change: impl FnOnce(&mut HostFacts)) -> String {
+    let report = evaluate_changed(change);
     let mut problems = (report.checks.iter())
         .filter(|check| matches!(check.finding.status, Status::Warning | Status::Failure));
     let Some(CheckResult { name, finding }) = problems.next() else { return String::new() };
@@ -54,6 +61,43 @@ fn blames_a_restriction_only_if_namespaces_are_denied() {
         assert_problem("user-namespaces Failure", fix, |facts| {
             facts.sysctls = [sysctl].into();
             facts.probes.namespaces = Probe::Failed("denied".into());
+        });
+    }
+}
+
+#[test]
+fn the_apparmor_fix_says_how_far_it_reaches_and_is_not_offered_in_a_container() {
+    for (in_container, fix) in [(false, "# every user can then"), (true, "--privileged")] {
+        assert_problem("user-namespaces Failure", fix, |facts| {
+            facts.in_container = in_container;
+            facts.sysctls = [(APPARMOR_RESTRICTION, 1)].into();
+            facts.probes.namespaces = Probe::Failed("denied".into());
+        });
+    }
+}
+
+#[test]
+fn host_commands_and_containers_have_their_own_verdicts() {
+    let verdicts = |change: fn(&mut HostFacts)| {
+        let report = evaluate_changed(change);
+        assert_eq!(report.ok, report.host && report.containers);
+        let text = report.to_string();
+        assert_eq!(text.contains("--host can run here"), report.host, "{text}");
+        assert_eq!(text.contains("Containers can run here"), report.containers, "{text}");
+        (report.host, report.containers)
+    };
+    assert_eq!(verdicts(|_| {}), (true, true));
+    assert_eq!(verdicts(|facts| facts.probes.is_noexec = true), (true, false));
+    assert_eq!(verdicts(|facts| facts.probes.container = Probe::NotTried), (true, false));
+    assert_eq!(verdicts(|facts| facts.probes.host = Probe::Failed("no".into())), (false, true));
+}
+
+#[test]
+fn advises_a_login_where_systemd_run_would_fail() {
+    for (has_user_manager, start) in [(true, "systemd-run --user"), (false, "# first log in")] {
+        assert_problem(&format!("cgroups Warning: {start}"), "Delegate=yes", |facts| {
+            facts.cgroups = build_cgroups(false, &[]);
+            facts.has_user_manager = has_user_manager;
         });
     }
 }

@@ -7,7 +7,7 @@ use super::{
     Finding, HostFacts, PRIVILEGED_CONTAINER, Probe, ROOTLESS_ONLY, install_package, quote_path,
     run_as_root, write_file,
 };
-use crate::doctor::facts::{APPARMOR_RESTRICTION, MAX_USER_NAMESPACES, UNPRIVILEGED_CLONE};
+use crate::doctor::facts::{MAX_USER_NAMESPACES, UNPRIVILEGED_CLONE, find_restrictions};
 
 /// Where `useradd` starts to allocate subordinate IDs.
 const FIRST_SUBORDINATE_ID: u64 = 100_000;
@@ -38,14 +38,14 @@ pub(super) fn check_user_namespaces(facts: &HostFacts) -> Finding {
         Probe::Passed(()) => return Finding::ok("created one"),
         Probe::Failed(error) => error,
     };
-    let restrictions = [
-        (MAX_USER_NAMESPACES, 0, raise_limit()),
-        (UNPRIVILEGED_CLONE, 0, set_sysctl(facts, UNPRIVILEGED_CLONE, 1)),
-        (APPARMOR_RESTRICTION, 1, add_apparmor_profile(facts)),
-    ];
-    let (causes, fixes): (Vec<_>, Vec<_>) = (restrictions.into_iter())
-        .filter(|(name, value, _)| has(name, *value))
-        .map(|(name, value, fix)| (format!("{name}={value}"), fix))
+    let lift = |name| match name {
+        MAX_USER_NAMESPACES => raise_limit(),
+        UNPRIVILEGED_CLONE => set_sysctl(facts, name, 1),
+        _ => add_apparmor_profile(facts),
+    };
+    let (causes, fixes): (Vec<_>, Vec<_>) = find_restrictions(&facts.sysctls, facts.in_container)
+        .into_iter()
+        .map(|(name, value)| (format!("{name}={value}"), lift(name)))
         .unzip();
     if !causes.is_empty() {
         return Finding::failure(format!("denied by {}", causes.join(" and ")), fixes.concat());
@@ -57,20 +57,23 @@ pub(super) fn check_user_namespaces(facts: &HostFacts) -> Finding {
     Finding::failure(error, [fix])
 }
 
-fn set_sysctl(facts: &HostFacts, name: &str, value: u64) -> [String; 2] {
+fn set_sysctl(facts: &HostFacts, name: &str, value: u64) -> Vec<String> {
     let setting = format!("{name}={value}");
-    [
+    vec![
         run_as_root(facts, &format!("sysctl -w {setting}")),
         write_file(facts, &format!("/etc/sysctl.d/99-{name}.conf"), &[&setting]),
     ]
 }
 
-/// Exempts only this binary, and keeps the restriction for other programs.
-fn add_apparmor_profile(facts: &HostFacts) -> [String; 2] {
+/// Exempts this binary and its descendants. Exec rules could not narrow that, because a privileged
+/// container gives any program the capabilities that the restriction withholds.
+fn add_apparmor_profile(facts: &HostFacts) -> Vec<String> {
     let file = "/etc/apparmor.d/piecework-local";
     let program = facts.executable.display();
     let profile = format!("profile piecework-local \"{program}\" flags=(unconfined) {{ userns, }}");
-    [
+    vec![
+        "# every user can then give any program user namespaces, by running it with piecework"
+            .into(),
         write_file(facts, file, &["abi <abi/4.0>,", &profile]),
         run_as_root(facts, &format!("apparmor_parser -r {file}")),
     ]

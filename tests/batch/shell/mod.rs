@@ -9,6 +9,7 @@ pub mod everyday;
 pub mod gnu_parallel;
 mod gpus;
 mod host;
+mod host_tools;
 mod image;
 mod input;
 mod inspection;
@@ -30,6 +31,7 @@ mod sources;
 mod steering;
 mod transfer_faults;
 mod usage;
+mod without_containers;
 mod work_directory;
 
 use std::{

@@ -209,6 +209,7 @@ fn suggest_correction(message: &str) -> &'static str {
         Some(UnsupportedValue) => "use one of the supported values",
         Some(Immutable) => "delete the existing object first, or use a different name",
         Some(PodSecurity) => "change the Pod to meet the security level of its namespace",
+        Some(NoContainers) => "fix this host, or run the program with --host",
         None => "correct the manifest",
     }
 }

@@ -26,11 +26,9 @@ const EXECUTABLE: &str = "piecework";
 pub fn install(directory: &Path, cache: Option<&Path>) -> io::Result<Vec<String>> {
     fs::create_dir_all(directory)?;
     fs::set_permissions(directory, Permissions::from_mode(0o755))?;
-    if statvfs(directory)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+    if is_noexec(directory) {
         return Err(io::Error::other("its filesystem is mounted noexec; use another --data-dir"));
     }
-    let mounted = format!("{DIRECTORY}/{PROGRAM_DIRECTORY}");
-    let mut command = Vec::new();
     for object in sys::list_shared_objects() {
         let name = object.path.file_name().unwrap_or_default();
         match copy_file(&object.path, &directory.join(name)) {
@@ -38,19 +36,31 @@ pub fn install(directory: &Path, cache: Option<&Path>) -> io::Result<Vec<String>
             Err(error) if error.kind() == io::ErrorKind::NotFound && !object.is_loader => {}
             result => result?,
         }
-        if object.is_loader {
-            // The option takes the place of the container's `LD_LIBRARY_PATH`.
-            let loader = format!("{mounted}/{}", name.display());
-            command = vec![loader, "--library-path".into(), mounted.clone()];
-        }
     }
     let source = Path::new("/proc/self/exe");
     match cache.filter(|_| !boot_id().is_empty()) {
         Some(cache) => link_or_copy(source, &directory.join(EXECUTABLE), cache)?,
         None => copy_file(source, &directory.join(EXECUTABLE))?,
     }
-    command.extend([format!("{mounted}/{EXECUTABLE}"), COMMAND.into()]);
-    Ok(command)
+    Ok(build_command(COMMAND))
+}
+
+/// Returns the command that starts the copy in a container, with `argument`.
+pub fn build_command(argument: &str) -> Vec<String> {
+    let mounted = format!("{DIRECTORY}/{PROGRAM_DIRECTORY}");
+    let mut command = Vec::new();
+    if let Some(loader) = sys::list_shared_objects().into_iter().find(|object| object.is_loader) {
+        let name = loader.path.file_name().unwrap_or_default().display();
+        // The option takes the place of the container's `LD_LIBRARY_PATH`.
+        command = vec![format!("{mounted}/{name}"), "--library-path".into(), mounted.clone()];
+    }
+    command.extend([format!("{mounted}/{EXECUTABLE}"), argument.into()]);
+    command
+}
+
+/// Returns whether `directory` is on a mount from which the copies could not be executed.
+pub fn is_noexec(directory: &Path) -> bool {
+    statvfs(directory).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::NOEXEC))
 }
 
 /// Makes `target` a hard link to the cached copy of `source`, or else a new copy that replaces the

@@ -83,6 +83,7 @@ mod transport;
 mod watch;
 
 pub use crate::batch::{
+    admission::containers::ContainerRefusal,
     content::ContentOptions,
     history::{HistoryMode, claim::HistoryClaim},
 };

@@ -4,6 +4,8 @@ use crate::{admission::pod_security::Level, status::FieldErrorKind};
 
 /// Precedes the policy that a rejected Pod violates.
 pub const POD_SECURITY_VIOLATION: &str = "violates PodSecurity";
+/// Begins the message of a host that cannot start a workload's containers.
+pub const NO_CONTAINERS: &str = "containers cannot run here";
 /// The detail for a change of an Indexed Job's `completions` alone.
 pub(crate) const TIED_TO_PARALLELISM: &str = "can only be modified in tandem with spec.parallelism";
 const IMMUTABLE: &str = "is immutable";
@@ -19,6 +21,8 @@ pub enum RejectionReason {
     UnsupportedValue,
     Immutable,
     PodSecurity,
+    /// The server's only node cannot start the containers.
+    NoContainers,
 }
 
 impl RejectionReason {
@@ -31,6 +35,7 @@ impl RejectionReason {
             (FieldErrorKind::NotSupported.as_str(), Self::UnsupportedValue),
             (IMMUTABLE, Self::Immutable),
             (POD_SECURITY_VIOLATION, Self::PodSecurity),
+            (NO_CONTAINERS, Self::NoContainers),
         ];
         markers.into_iter().find(|(marker, _)| message.contains(marker)).map(|(_, reason)| reason)
     }

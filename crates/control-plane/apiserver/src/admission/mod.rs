@@ -48,7 +48,7 @@ use crate::{
     authz::{self, Attributes, Authorizer, ResourceAttributes, nodes},
     batch::{
         admission::{
-            accounts, interventions, job_account, job_webhooks, membership, parent_job,
+            accounts, containers, interventions, job_account, job_webhooks, membership, parent_job,
             storage_budget, submitter, uploads,
         },
         content::Content,
@@ -73,6 +73,8 @@ pub(crate) struct Admission {
     pub(crate) tolerations: OnceLock<NodeLossTolerations>,
     /// Unset if this server runs no controllers.
     pub(crate) webhook_check: OnceLock<job_webhooks::WebhookCheck>,
+    /// Unset if a node may be able to run every container.
+    pub(crate) container_refusal: OnceLock<containers::ContainerRefusal>,
     /// Unset if this server stores no content.
     pub(crate) content: OnceLock<Arc<Content>>,
     /// Unset if this server runs as root.
@@ -103,6 +105,7 @@ impl Admission {
             cluster,
             tolerations: OnceLock::new(),
             webhook_check: OnceLock::new(),
+            container_refusal: OnceLock::new(),
             content: OnceLock::new(),
             server_account: OnceLock::new(),
             shares_history: OnceLock::new(),
@@ -430,6 +433,7 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
         object,
     )
     .await?;
+    containers::check(review, object)?;
     accounts::check_template(review, object).await?;
     priorities::check_system_class(review, object).await?;
     let mut warnings = pod_security::check(review, object).await?;

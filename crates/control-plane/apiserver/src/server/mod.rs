@@ -19,6 +19,7 @@ use crate::{
     authn::{Authenticator, static_tokens::StaticTokens, team::Team},
     authz::Authorizer,
     batch::{
+        admission::containers::ContainerRefusal,
         content::{Content, ContentOptions},
         history::{History, HistoryMode},
         queue_index,
@@ -183,6 +184,12 @@ impl ApiServer {
         + 'static,
     ) {
         let _ = self.registry.admission.webhook_check.set(Box::new(check));
+    }
+
+    /// Rejects new workloads with the containers that `refusal` names. Only the first call has an
+    /// effect.
+    pub fn refuse_containers(&self, refusal: ContainerRefusal) {
+        let _ = self.registry.admission.container_refusal.set(refusal);
     }
 
     /// Sets how long new Pods tolerate a failed node by default. Only the first call has an effect.

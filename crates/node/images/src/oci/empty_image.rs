@@ -1,11 +1,11 @@
-//! Builds an empty image for nodes with a fake runtime (simulation, `piecework-bench`).
+//! Builds an empty image for `piecework doctor` and for nodes with a fake runtime.
 
 use std::{fs, io, path::Path};
 
 use oci_spec::image::{Descriptor, Digest, MediaType, SCHEMA_VERSION};
 use serde_json::json;
 
-use super::digest;
+use super::{digest, document::architecture};
 
 /// Writes an OCI layout of an image with one empty layer.
 pub fn write_empty_layout(root: &Path) -> io::Result<()> {
@@ -19,7 +19,7 @@ pub fn write_empty_layout(root: &Path) -> io::Result<()> {
     // Two blocks of zeros end a tar archive.
     let layer = write_blob(MediaType::ImageLayer, &[0; 1024])?;
     let config = json!({
-        "architecture": "amd64",
+        "architecture": architecture(),
         "os": "linux",
         "config": {"Env": ["PATH=/bin"], "Cmd": ["sh"]},
         "rootfs": {"type": "layers", "diff_ids": [layer.digest()]},

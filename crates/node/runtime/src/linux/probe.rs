@@ -5,7 +5,10 @@ use std::{fs, os::fd::AsRawFd, path::Path};
 use rustix::mount::{MountFlags, UnmountFlags, unmount};
 
 pub use super::{
-    network::probe::{AllowedTraffic, try_firewall, try_nftables},
+    network::{
+        probe::{AllowedTraffic, try_firewall, try_nftables},
+        set_up_loopback,
+    },
     requirements::MIN_KERNEL,
 };
 use crate::{

@@ -14,20 +14,14 @@ pub const MIN_KERNEL: (u32, u32) = (5, 12);
 ///
 /// # Errors
 ///
-/// Returns [`Error::Unsupported`] with a one-line remedy if a requirement is not met.
+/// Returns [`Error::Unsupported`] with the first requirement that is not met.
 pub fn check_privileges() -> Result<(), Error> {
     let unsupported = |text: String| Err(Error::Unsupported(text));
     if !nix::unistd::geteuid().is_root() {
-        return unsupported(
-            "containers need root: run piecework with sudo, or start the server with --no-agent"
-                .into(),
-        );
+        return unsupported("piecework is neither root nor in a user namespace".into());
     }
     if let Some(name) = find_missing_capability() {
-        return unsupported(format!(
-            "{name} is missing: run piecework on the host or in a privileged container, or start \
-             the server with --no-agent"
-        ));
+        return unsupported(format!("root lacks {name}"));
     }
     if let Some((major, minor)) = kernel_release::current().filter(|version| *version < MIN_KERNEL)
     {

@@ -1,6 +1,7 @@
 //! The admission plugins for piecework's annotations and for the members of a team.
 
 pub(crate) mod accounts;
+pub(crate) mod containers;
 pub(crate) mod interventions;
 pub(crate) mod job_account;
 pub(crate) mod job_webhooks;

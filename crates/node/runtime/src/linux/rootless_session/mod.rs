@@ -91,7 +91,8 @@ pub struct RootlessSession {
 ///
 /// # Errors
 ///
-/// Fails if the host forbids user namespaces, or the record or holder is inaccessible.
+/// Returns [`Error::Unsupported`] if the host forbids user namespaces, and another error if the
+/// record or holder is inaccessible.
 pub fn enter(directory: &Path, local_directory: &Path) -> Result<RootlessSession, Error> {
     let executable = std::env::current_exe().context(|| "find the current executable".into())?;
     HOST_UID.get_or_init(|| nix::unistd::geteuid().as_raw());
@@ -219,11 +220,7 @@ fn unshare_namespaces() -> Result<(), Error> {
 
 /// User namespaces can be disabled in several ways that the error does not distinguish.
 fn userns_denied_error(source: io::Error) -> Error {
-    Error::Unsupported(format!(
-        "containers need root or user namespaces, which this host denies ({source}): run \
-         piecework with sudo, enable user namespaces (sysctl user.max_user_namespaces, \
-         kernel.apparmor_restrict_unprivileged_userns), or start the server with --no-agent"
-    ))
+    Error::Unsupported(format!("cannot set up a user namespace: {source}"))
 }
 
 fn join(holder: &ProcessIdentity) -> Result<(), Error> {
