@@ -22,7 +22,7 @@ RULE = "=" * 80
 HEADER = """Third-party software in piecework
 
 The binary includes the components below, and the Rust standard library
-(rust-standard-library.html). SQLite and the IANA time zone database are in the public domain.
+(rust-standard-library.*). SQLite and the IANA time zone database are in the public domain.
 Zstandard is used under its BSD licence. See also NOTICE.
 """
 
@@ -84,6 +84,18 @@ def list_linker_libraries():
     yield "LLVM libunwind", (zig / "lib/libunwind/LICENSE.TXT").read_text("utf-8")
 
 
+def copy_rust_licence(target, out):
+    sysroot = Path(run("rustc", "--print", "sysroot").strip())
+    notices = sysroot / "share/doc/rust/COPYRIGHT-library.html"
+    if notices.exists():
+        shutil.copyfile(notices, out / "rust-standard-library.html")
+        return
+    # Debian replaces that file with its own.
+    libraries = run("rustc", "--print", "target-libdir", "--target", target).strip()
+    package = run("dpkg", "--search", libraries).split(":")[0]
+    shutil.copyfile(f"/usr/share/doc/{package}/copyright", out / "rust-standard-library.txt")
+
+
 def main(target, out):
     names_by_text = defaultdict(list)
     for name, text in [*list_crates(target), *list_dashboard_libraries(), *list_linker_libraries()]:
@@ -91,8 +103,7 @@ def main(target, out):
     sections = ["\n".join([RULE, *names, "", text, ""]) for text, names in names_by_text.items()]
     out.mkdir(parents=True, exist_ok=True)
     (out / "third-party.txt").write_text("\n".join([HEADER, *sections]), "utf-8")
-    rust = Path(run("rustc", "--print", "sysroot").strip()) / "share/doc/rust"
-    shutil.copyfile(rust / "COPYRIGHT-library.html", out / "rust-standard-library.html")
+    copy_rust_licence(target, out)
 
 
 if __name__ == "__main__":
