@@ -99,6 +99,7 @@ show_state() {
   piecework get pods || true
 }
 
+source scripts/lib/guest-docker.bash
 source scripts/lib/guest-nfs.bash
 source scripts/lib/guest-personal.bash
 source scripts/lib/guest-rootless.bash

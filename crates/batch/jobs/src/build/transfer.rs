@@ -40,6 +40,8 @@ use crate::{
 pub(crate) const REQUIREMENT: &str = "on Kubernetes, a Job with a bucket needs one container, and a \
     command after -- without --keep-entrypoint";
 const WORK_VOLUME: &str = "piecework-work";
+/// The account `nonroot` of piecework's image, whose default user is root.
+const INSTALLER_UID: i64 = 65532;
 
 /// Returns whether piecework can start the items of `job` and record them in a bucket.
 pub(crate) fn is_possible(job: &Job) -> bool {
@@ -89,7 +91,10 @@ pub(crate) fn wrap(job: &mut Job, image: &str, secret: &str) {
     if let Some(policy) = &mut job_spec_mut(job).pod_failure_policy {
         policy.rules.push(build_interruption_rule());
     }
-    let installer = build_installer(main_container(job), image);
+    let mut installer = build_installer(main_container(job), image);
+    if pod_spec(job).security_context.as_ref().is_none_or(|context| context.run_as_user.is_none()) {
+        installer.security_context.get_or_insert_default().run_as_user.get_or_insert(INSTALLER_UID);
+    }
     pod_spec_mut(job).init_containers.get_or_insert_default().push(installer);
     add_volume(job, INSTALLER, DIRECTORY);
     if uses_work_directory(job) {
@@ -286,6 +291,8 @@ mod tests {
         assert_eq!(pod_spec(&job).active_deadline_seconds, None);
         assert_eq!(find_secret(&job), Some("keys"));
         let pod = Value::from(encode(pod_spec(&job)).unwrap());
+        let installer = &pod_spec(&job).init_containers.as_ref().unwrap()[0];
+        assert_eq!(installer.security_context.as_ref().unwrap().run_as_user, Some(INSTALLER_UID));
         let violations = find_violations(Level::Restricted, &Value::Null, &pod);
         assert_eq!(format_violations(&violations), None);
         remove(&mut job);
