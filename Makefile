@@ -1,4 +1,4 @@
-# `make demo` and `make test` install what they need on Debian 12, given root and a Rust toolchain.
+# `make demo` and `make test` install what they need with apt, given root and a Rust toolchain.
 SHELL := /bin/bash
 .ONESHELL:
 .SHELLFLAGS := -euo pipefail -c
@@ -76,7 +76,7 @@ book: ## Build the user guide in target/book and check its links
 chart: ## Regenerate the chart and table of results from testing/bench/results.json
 	scripts/chart
 
-test: ## Prove each feature once, and run the demo
+test: ## Prove each feature once, run the demo, and list what this host had to skip
 	@scripts/setup build check run test ui browser
 	scripts/test
 

@@ -9,6 +9,9 @@ mod control_plane;
 mod node;
 mod onboarding;
 
+use piecework_fixture::{has_images, has_kubectl};
+use piecework_harness::Requirement::Tool;
+
 use crate::{
     batch::shell::{everyday, gnu_parallel},
     control_plane::{acceptance, clients, jobs, kubectl, upstream},
@@ -30,5 +33,9 @@ fn main() {
         transcripts::list_trials(),
         upstream::list_trials(),
     ];
-    piecework_harness::run_with(tables.into_iter().flatten().collect());
+    let requirements = [
+        Tool("kubectl (scripts/setup test)", has_kubectl),
+        Tool("the test images (scripts/setup test)", has_images),
+    ];
+    piecework_harness::run_with(tables.into_iter().flatten().collect(), &requirements);
 }

@@ -3,7 +3,6 @@
 
 # The release that images are built from. The image scripts name its packages.
 debian_release=bookworm
-debian_keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
 # create_apt_state DIRECTORY: sets the array `apt` to an apt-get command that writes only to
 # DIRECTORY, an absolute path. It still has the host's sources, proxies and installed packages.
@@ -22,6 +21,20 @@ END
   apt=(apt-get -qq -c "$1/apt.conf")
 }
 
+# copy_keyring STATE: puts Debian's archive keys into STATE/keyring.gpg. Ubuntu does not install
+# them, but has them in its own archive.
+copy_keyring() {
+  local keyring=/usr/share/keyrings/debian-archive-keyring.gpg apt
+  if [ ! -e $keyring ]; then
+    create_apt_state "$1/host"
+    "${apt[@]}" update || true
+    (cd "$1/host" && "${apt[@]}" download debian-archive-keyring)
+    dpkg-deb --extract "$1"/host/*.deb "$1/host"
+    keyring=$1/host$keyring
+  fi
+  cp "$keyring" "$1/keyring.gpg"
+}
+
 # add_suite STATE SUITE DEFAULT-MIRROR: fetches the package lists of SUITE from the first of the
 # host's repositories that has them with Debian's signature, or else from DEFAULT-MIRROR.
 add_suite() {
@@ -29,7 +42,8 @@ add_suite() {
   # shellcheck disable=SC2016 # apt expands the variable.
   mirrors=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' 'Component: main')
   for mirror in $(printf '%s\n' "$mirrors" "$3" | awk '!seen[$0]++'); do
-    echo "deb [signed-by=$debian_keyring target=Packages] $mirror $suite main" >"$state/next.list"
+    echo "deb [signed-by=$state/keyring.gpg target=Packages] $mirror $suite main" \
+      >"$state/next.list"
     "${apt[@]}" -o Dir::Etc::SourceList="$state/next.list" update --error-on=any \
       --no-list-cleanup 2>"$state/update.log" || continue
     cat "$state/next.list" >>"$state/sources.list"
@@ -47,9 +61,8 @@ download_packages() {
   shift 2
   command -v apt-get >/dev/null ||
     { echo "$0: downloading Debian packages requires apt-get" >&2; return 1; }
-  [ -e $debian_keyring ] ||
-    { echo "$0: $debian_keyring is missing; install debian-archive-keyring" >&2; return 1; }
   create_apt_state "$state"
+  [ -e "$state/keyring.gpg" ] || copy_keyring "$state"
   : >"$state/sources.list"
   cat >>"$state/apt.conf" <<END
 #clear APT::Architectures;

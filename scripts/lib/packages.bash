@@ -14,8 +14,6 @@ case " $(read_os_release ID) $(read_os_release ID_LIKE) " in
   *) family=unknown installer='' ;;
 esac
 
-is_debian_12() { [ "$(read_os_release VERSION_CODENAME)" = bookworm ]; }
-
 # Prints this distribution's name for a Debian package. Fails if it is not known.
 translate_package() {
   case $family:$1 in
@@ -46,7 +44,7 @@ print_install_instructions() { # print_install_instructions DEBIAN-PACKAGE...
   for package in $(printf '%s\n' "$@" | sort -u); do
     if name=$(translate_package "$package"); then known+=("$name"); else unknown+=("$package"); fi
   done
-  echo "setup: some packages are missing. Install them, then try again:"
+  echo "setup: some packages are missing. To install them:"
   [ $family != debian ] || echo "  ${sudo}apt-get update"
   [ ${#known[@]} = 0 ] || echo "  $sudo$installer ${known[*]}"
   [ ${#unknown[@]} = 0 ] || echo "  the equivalents of these Debian packages: ${unknown[*]}"

@@ -28,7 +28,7 @@ pub fn list_trials() -> Vec<Trial> {
             Ok(())
         });
         if !has_golden {
-            eprintln!("skipped: no golden file for this kubectl (UPDATE_GOLDEN=1 writes one)");
+            eprintln!("skipping {}: requires a golden file (UPDATE_GOLDEN=1)", trial.name());
         }
         trials.push(trial.with_ignored_flag(!has_golden));
     }

@@ -44,7 +44,7 @@ pub fn list_trials() -> Vec<Trial> {
     let all_versions = std::env::var_os("EVERY_KUBECTL").is_some();
     let mut trials = Vec::new();
     for (version_index, (module, version, program)) in kubectls.iter().enumerate() {
-        let minor = detect_minor_version(version, program);
+        let is_old = program.exists() && detect_minor_version(version, program) < 25;
         for (row, (check_name, check)) in CHECKS.iter().enumerate() {
             if !all_versions && !is_selected(row, version_index, kubectls.len()) {
                 continue;
@@ -52,8 +52,8 @@ pub fn list_trials() -> Vec<Trial> {
             let name = format!("kubectl {version} {check_name}");
             let mut trial =
                 suite::build_trial(module, &name, program.clone(), |_| Server::start(), *check);
-            if minor < 25 && REQUIRE_KUBECTL_1_25.contains(check_name) {
-                eprintln!("skipping {name}: requires kubectl 1.25");
+            if is_old && REQUIRE_KUBECTL_1_25.contains(check_name) {
+                eprintln!("skipping {}: requires kubectl 1.25", trial.name());
                 trial = trial.with_ignored_flag(true);
             }
             trials.push(trial);

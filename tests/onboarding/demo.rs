@@ -7,7 +7,7 @@ use std::{
     process::{Command, Output},
 };
 
-use piecework_fixture::{copy_program, repository, text};
+use piecework_fixture::{copy_program, find_image, repository, text};
 use piecework_harness::host_test;
 use tempfile::TempDir;
 
@@ -59,12 +59,23 @@ impl Checkout {
             .unwrap()
     }
 
-    fn check_demo(&self) {
+    fn run_demo(&self) -> Output {
         copy_program(&self.0.path().join("piecework"));
-        let output = self.run(&["scripts/demo", "piecework"]);
+        self.run(&["scripts/demo", "piecework"])
+    }
+
+    fn check_demo(&self) {
+        let images = self.0.path().join("target/test-images");
+        fs::create_dir_all(&images).unwrap();
+        let mut copy = Command::new("cp");
+        assert!(
+            copy.arg("-r").arg(find_image("perl-image")).arg(images).status().unwrap().success()
+        );
+        let output = self.run_demo();
         let report = text(&output);
         assert!(output.status.success(), "{report}");
-        assert!(report.contains("\n3.14159265") && report.contains("Next steps"), "{report}");
+        let pi = fs::read_to_string(repository().join("examples/pi-2000-places.txt")).unwrap();
+        assert!(report.contains(&pi) && report.contains("Next steps"), "{report}");
         let (_, data) = report.lines().find_map(|line| line.split_once("with data in ")).unwrap();
         assert!(!Path::new(data).exists(), "{report}");
     }
@@ -73,6 +84,14 @@ impl Checkout {
 #[host_test(Root, Program("ip"), Program("setpriv"))]
 fn demo_runs_without_root_a_network_or_optional_tools() {
     Checkout::new().check_demo();
+}
+
+#[host_test(Root, Program("ip"), Program("setpriv"))]
+fn demo_fails_if_it_can_neither_pull_nor_build_its_image() {
+    let output = Checkout::new().run_demo();
+    let report = text(&output);
+    assert!(!output.status.success(), "{report}");
+    assert!(report.contains("its registry, or apt-get and a Debian mirror"), "{report}");
 }
 
 #[host_test(Root, Program("ip"), Program("newuidmap"), Program("slirp4netns"))]
@@ -102,4 +121,18 @@ fn setup_lists_missing_packages_for_the_distribution() {
     checkout.add_program("nft", "true");
     let output = checkout.run(&["scripts/setup", "fuzz", "run"]);
     assert!(output.status.success(), "{}", text(&output));
+}
+
+#[host_test(Root, Program("ip"), Program("setpriv"))]
+fn setup_continues_without_the_tools_of_tests_except_in_ci() {
+    let checkout = Checkout::new();
+    checkout.write("os-release", "ID=debian");
+    for (ci, succeeds, message) in
+        [("CI=", true, "tests that need these are skipped"), ("CI=true", false, "cannot continue")]
+    {
+        let output = checkout.run(&[ci, "scripts/setup", "run", "test", "ui", "browser"]);
+        let report = text(&output);
+        assert_eq!(output.status.success(), succeeds, "{report}");
+        assert!(report.contains(" etcd-server ") && report.contains(message), "{report}");
+    }
 }

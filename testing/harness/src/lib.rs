@@ -65,27 +65,31 @@ pub fn build_trial(
 
 /// Runs the [`host_test`]s that the command line selects, then exits the process.
 pub fn main() {
-    run_with(Vec::new());
+    run_with(Vec::new(), &[]);
 }
 
-/// Like [`main`], with additional tests that were built at run time.
-pub fn run_with(trials: Vec<Trial>) {
+/// Like [`main`], with additional tests that were built at run time, and with
+/// `requirements` that apply to every test.
+pub fn run_with(trials: Vec<Trial>, requirements: &[Requirement]) {
     let mut arguments = Arguments::from_args();
     arguments.test_threads =
         arguments.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
-    run(&arguments, trials);
+    run(&arguments, trials, requirements);
 }
 
 /// Like [`main`], but one test at a time, for tests that measure the whole process.
 pub fn run_serially() {
-    run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, Vec::new());
+    run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, Vec::new(), &[]);
 }
 
-fn run(arguments: &Arguments, mut trials: Vec<Trial>) {
+fn run(arguments: &Arguments, mut trials: Vec<Trial>, requirements: &[Requirement]) {
     fail_on_leaks();
     trials.extend(inventory::iter::<Registration>().flat_map(|registration| registration.0()));
     trials.sort_by(|left, right| left.name().cmp(right.name()));
-    libtest_mimic::run(arguments, trials).exit();
+    let trials = trials
+        .into_iter()
+        .map(|trial| if trial.has_ignored_flag() { trial } else { guard(trial, requirements) });
+    libtest_mimic::run(arguments, trials.collect()).exit();
 }
 
 /// Returns `trial` unchanged if the host meets all `requirements`.
@@ -110,6 +114,7 @@ pub fn guard(trial: Trial, requirements: &[Requirement]) -> Trial {
             Err(format!("{reason}; CI must run `make test-all` as root").into())
         });
     }
+    // scripts/test collects these lines.
     eprintln!("skipping {}: {reason}", trial.name());
     trial.with_ignored_flag(true)
 }
