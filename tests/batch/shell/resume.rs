@@ -88,6 +88,16 @@ fn a_partial_rerun_names_the_script_that_has_changed() {
 }
 
 #[host_test(Root)]
+fn the_file_that_receives_the_output_is_no_input() {
+    let script = r#"
+        resume() { piecework run --name a --resume --host -k --array "$1" -- echo report {}; }
+        resume 1-2 > report
+        resume 1-3 > report
+        xargs < report | equals 'report 1 report 2 report 3'"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
 fn files_beyond_the_size_of_a_record_are_not_called_new() {
     let script = r#"
         mkdir d

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     ffi::OsStr,
-    os::unix::ffi::OsStrExt,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -233,7 +233,7 @@ pub(super) fn compare(
         if blind.peek().is_some() && !is_made_by_work {
             let now = FileState::read(path, FileState::Missing);
             // An empty file is a marker or a lock, such as one that an interrupted item has left.
-            if now.size() > Some(0) {
+            if now.size() > Some(0) && !is_own_output(path) {
                 let evidence = format!("{path:?} {:?}", now.fingerprint());
                 let (unknown, unaware): (Vec<_>, _) =
                     blind.partition(|index| overflowed.contains(*index));
@@ -258,6 +258,14 @@ pub(super) fn list_appended(
             && path.is_file()
     });
     targets.map(|(path, _)| show(path)).collect()
+}
+
+/// Returns whether the shell has redirected this process's output to `path`. What the work prints
+/// there is no edit, even if a word of the command happens to name the file.
+fn is_own_output(path: &Path) -> bool {
+    let identify = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+    let streams = ["/proc/self/fd/1", "/proc/self/fd/2"].map(|stream| identify(stream.as_ref()));
+    identify(path).is_some_and(|file| streams.contains(&Some(file)))
 }
 
 fn show(path: &Path) -> String {
@@ -289,7 +297,7 @@ impl<'a> NamedFile<'a> {
 
     fn add_changes(&self, path: &Path, sightings: &[Sighting], changes: &mut Changes) {
         for Sighting { observation, items, .. } in sightings {
-            if let Some(verb) = self.judge(observation) {
+            if let Some(verb) = self.judge(observation).filter(|_| !is_own_output(path)) {
                 let evidence =
                     format!("{:?}", [observation.after, self.now].map(FileState::fingerprint));
                 changes.add(format!("{} {verb}", show(path)), evidence, items.iter().copied());

@@ -62,7 +62,7 @@ impl SharedFiles {
             return Ok(());
         };
         Err(Failure::usage(format!(
-            "error: job/{} has ended, but {stale}\nRepeat the command with --stale rerun to run \
+            "job/{} has ended, but {stale}\nRepeat the command with --stale rerun to run \
              those items again, or with --stale keep to accept their results.",
             sweep.name()
         )))
