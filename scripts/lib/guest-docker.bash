@@ -95,6 +95,8 @@ check_image_runs_manifests() {
   expect "the CPU limit" "50000 100000" "$(cat quota)"
   # Another container reads the history.
   in_image $image why client | grep OOMKilled
+  expect "a submission that would end with its container" 2 \
+    "$(print_exit_code in_image --privileged $image submit job.yaml)"
 }
 
 # On such a network, the only resolver is on the container's loopback interface.

@@ -115,7 +115,7 @@ async fn select_gpus(data_dir: &Path) -> anyhow::Result<()> {
 /// # Errors
 ///
 /// Fails with the server's own error, if the directory is unusable or has another server, if the
-/// server was stopped and `purpose` does not end that, or inside an item or a Slurm allocation.
+/// server was stopped and `purpose` does not end that, or inside an [`Enclosure`].
 pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
     let data_dir = &data_dir::prepare(Some(data_dir.into()))?;
     ensure!(

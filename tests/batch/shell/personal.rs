@@ -191,3 +191,11 @@ fn a_configured_server_is_never_replaced() {
         grep "server.toml:1: invalid value 'soon'" err"#;
     check(&shell, script);
 }
+
+#[host_test(Root)]
+fn the_main_command_of_a_container_starts_no_server() {
+    let script = r#"
+        exits 2 unshare --pid --fork --mount-proc piecework submit --host -- true
+        grep 'a container that runs only this command.*docker exec' err"#;
+    Shell::new(Account::Root).check(script);
+}
