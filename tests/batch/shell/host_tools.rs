@@ -45,7 +45,7 @@ fn a_rootless_run_builds_a_kustomization_as_its_user() {
     let script = r#"
         mkdir overlay && touch overlay/kustomization.yaml
         piecework run --dry-run -o yaml --image busybox -- echo built > overlay/job.yaml
-        add_tool kustomize 'cat "$2/job.yaml"'
+        add_tool kustomize 'test -d overlay && cat "$2/job.yaml"'
         piecework run overlay | equals built"#;
     check(script);
 }

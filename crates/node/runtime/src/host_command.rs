@@ -17,7 +17,7 @@ use std::{
 
 use rustix::{
     event::{PollFd, PollFlags, poll},
-    fs::{MemfdFlags, memfd_create},
+    fs::{Access, MemfdFlags, access, memfd_create},
     io::{Errno, retry_on_intr},
     process::{Signal, kill_current_process_group},
 };
@@ -29,7 +29,7 @@ use crate::{host::process::pidfd_open, linux::shims::spawner, shim::protocol::HO
 /// How much of each stream is read back.
 const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 
-/// A program from `PATH`, which gets this process's variables. Its working directory is unspecified.
+/// A program from `PATH`, which gets this process's variables and working directory.
 pub struct HostCommand {
     request: Request,
     input: Vec<u8>,
@@ -42,6 +42,8 @@ struct Request {
     program: String,
     arguments: Vec<OsString>,
     variables: Vec<(OsString, OsString)>,
+    /// `None` if this process's has been deleted.
+    directory: Option<OsString>,
 }
 
 /// The raw wait status, or the `errno` with which the program could not be started.
@@ -53,6 +55,11 @@ impl Request {
         // System services have no HOME, and tools look for their configuration there.
         command.envs(std::env::home_dir().map(|home| ("HOME", home)));
         command.args(self.arguments).envs(self.variables);
+        // After `su`, the user may not be allowed to enter it again.
+        if let Some(directory) = self.directory.filter(|path| access(path, Access::EXEC_OK).is_ok())
+        {
+            command.current_dir(directory);
+        }
         command.stdin(stdin).stdout(stdout).stderr(stderr);
         command
     }
@@ -65,6 +72,7 @@ impl HostCommand {
             program: program.to_owned(),
             arguments: arguments.iter().map(OsString::from).collect(),
             variables: std::env::vars_os().collect(),
+            directory: std::env::current_dir().ok().map(OsString::from),
         };
         Self { request, input: Vec::new(), stdout: None }
     }
