@@ -4,15 +4,26 @@
 
 use std::{
     ffi::OsStr,
+    fs::File,
+    io::{self, Seek},
     path::Path,
-    process::{Command, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
+    time::{Duration, Instant},
 };
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use piecework_runtime::linux::probe;
+use rustix::{
+    fs::{MemfdFlags, memfd_create},
+    process::{Pid, Signal, kill_process},
+};
 
-const IMAGE: &str = "doctor";
+/// `--images-from` never asks an engine for a name in this domain.
+const IMAGE: &str = "piecework.dev/doctor";
 const RUN: [&str; 3] = ["run", "--quiet", "--timeout=60s"];
+/// When a command gets SIGTERM, and how much later SIGKILL.
+const TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs `piecework run --host` with the absolute path `data_dir`.
 pub fn run_on_host(data_dir: &Path) -> anyhow::Result<()> {
@@ -52,11 +63,29 @@ fn expect_version(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the standard output, or fails with the error output on one line.
+/// Returns all that the command has printed, or fails with that text on one line.
 fn execute(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.output().context("cannot start piecework")?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let message = Vec::from_iter(stderr.split_whitespace()).join(" ");
-    ensure!(output.status.success(), "{message} ({})", output.status);
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let mut log = File::from(memfd_create("doctor", MemfdFlags::CLOEXEC)?);
+    command.stdout(log.try_clone()?).stderr(log.try_clone()?);
+    let mut child = command.spawn().context("cannot start piecework")?;
+    let Some(status) = wait(&mut child)? else {
+        kill_process(Pid::from_child(&child), Signal::TERM)?;
+        if wait(&mut child)?.is_none() {
+            child.kill()?;
+        }
+        bail!("it did not exit within {} s", TIMEOUT.as_secs());
+    };
+    log.rewind()?;
+    let output = io::read_to_string(log)?;
+    ensure!(status.success(), "{} ({status})", Vec::from_iter(output.split_whitespace()).join(" "));
+    Ok(output)
+}
+
+/// Waits up to [`TIMEOUT`]. It polls, because a process with threads cannot enter a user namespace.
+fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
+    let deadline = Instant::now() + TIMEOUT;
+    while child.try_wait()?.is_none() && Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    child.try_wait()
 }
