@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use k8s_openapi::api::{
     batch::v1::{Job, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule},
     core::v1::{
-        Container, EnvVarSource, Pod, ResourceRequirements, SecretKeySelector, Volume, VolumeMount,
+        Container, EnvVarSource, Pod, PodSpec, ResourceRequirements, SecretKeySelector, Volume,
+        VolumeMount,
     },
 };
 use kube::ResourceExt;
@@ -92,8 +93,8 @@ pub(crate) fn wrap(job: &mut Job, image: &str, secret: &str) {
         policy.rules.push(build_interruption_rule());
     }
     let mut installer = build_installer(main_container(job), image);
-    if pod_spec(job).security_context.as_ref().is_none_or(|context| context.run_as_user.is_none()) {
-        installer.security_context.get_or_insert_default().run_as_user.get_or_insert(INSTALLER_UID);
+    if needs_other_user(&installer, pod_spec(job)) {
+        installer.security_context.get_or_insert_default().run_as_user = Some(INSTALLER_UID);
     }
     pod_spec_mut(job).init_containers.get_or_insert_default().push(installer);
     add_volume(job, INSTALLER, DIRECTORY);
@@ -220,6 +221,14 @@ fn build_installer(main: &Container, image: &str) -> Container {
         volume_mounts: Some(vec![build_mount(INSTALLER, DIRECTORY)]),
         ..Container::default()
     }
+}
+
+/// Returns whether `container` must not run as root, and leaves the choice of a user to its image.
+fn needs_other_user(container: &Container, pod: &PodSpec) -> bool {
+    let own = container.security_context.clone().unwrap_or_default();
+    let shared = pod.security_context.clone().unwrap_or_default();
+    own.run_as_non_root.or(shared.run_as_non_root) == Some(true)
+        && own.run_as_user.or(shared.run_as_user).is_none()
 }
 
 /// Returns the rule by which an item that was stopped uses no retry, whoever deleted its Pod.
