@@ -14,6 +14,7 @@ pub mod signals;
 
 use std::{io::Write, path::PathBuf, process::ExitCode, sync::OnceLock, time::Duration};
 
+use futures::FutureExt;
 use nix::sys::{
     prctl,
     resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit},
@@ -175,10 +176,14 @@ impl Process {
             Ok(runtime) => {
                 // With a handler, a write beyond `ulimit -f` fails instead of killing the process.
                 // Unlike an ignored signal, a handler is not inherited by a user's command.
-                let _handler =
+                let handler =
                     runtime.block_on(async { signal(SignalKind::from_raw(SIGXFSZ as i32)) });
-                let code =
-                    runtime.block_on(command).unwrap_or_else(|error| self.report_error(&error));
+                let code = runtime.block_on(command).unwrap_or_else(|mut error| {
+                    if handler.is_ok_and(|mut signal| signal.recv().now_or_never().is_some()) {
+                        error = error.context("a file needs more room than `ulimit -f` allows");
+                    }
+                    self.report_error(&error)
+                });
                 // Work that is still blocked on a disk resumes at the next start.
                 runtime.shutdown_timeout(BLOCKING_SHUTDOWN_TIMEOUT);
                 code

@@ -338,3 +338,12 @@ fn another_directory_at_the_same_path_leaves_a_servers_processes_alone() {
     );
     server.stop();
 }
+
+#[host_test(Root)]
+fn a_limit_on_file_sizes_is_enough_or_is_named() {
+    let script = r#"
+        (ulimit -f 100; exits 2 piecework run --host -- echo hi)
+        grep 'ulimit -f' err
+        (ulimit -f 16000; piecework run --host -- echo hi) | equals hi"#;
+    Shell::new(Account::Root).check(script);
+}
