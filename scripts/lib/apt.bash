@@ -35,13 +35,13 @@ copy_keyring() {
   cp "$keyring" "$1/keyring.gpg"
 }
 
-# add_suite STATE SUITE DEFAULT-MIRROR: fetches the package lists of SUITE from the first of the
-# host's repositories that has them with Debian's signature, or else from DEFAULT-MIRROR.
+# add_suite STATE SUITE [MIRROR]: fetches the package lists of SUITE from MIRROR, or else from the
+# first of the host's repositories that has them with Debian's signature.
 add_suite() {
   local state=$1 suite=$2 mirrors mirror
   # shellcheck disable=SC2016 # apt expands the variable.
   mirrors=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' 'Component: main')
-  for mirror in $(printf '%s\n' "$mirrors" "$3" | awk '!seen[$0]++'); do
+  for mirror in $(printf '%s\n' "${3:-}" "$mirrors" | awk '!seen[$0]++'); do
     echo "deb [signed-by=$state/keyring.gpg target=Packages] $mirror $suite main" \
       >"$state/next.list"
     "${apt[@]}" -o Dir::Etc::SourceList="$state/next.list" update --error-on=any \
@@ -57,7 +57,7 @@ add_suite() {
 # without their dependencies, into DIRECTORY. Calls with the same STATE, an absolute path, share
 # their package lists.
 download_packages() {
-  local state=$1/$debian_release directory=$2 name apt
+  local state=$1/$debian_release directory=$2 mirror=${DEBIAN_MIRROR:-} name apt
   shift 2
   command -v apt-get >/dev/null ||
     { echo "$0: downloading Debian packages requires apt-get" >&2; return 1; }
@@ -75,11 +75,11 @@ END
   for name; do
     [[ $name != *:* ]] || echo "APT::Architectures:: \"${name#*:}\";" >>"$state/apt.conf"
   done
-  add_suite "$state" "$debian_release" http://deb.debian.org/debian/ || {
-    echo "$0: cannot get Debian $debian_release; add a Debian mirror to apt's sources" >&2
+  add_suite "$state" "$debian_release" "$mirror" || {
+    echo "$0: cannot get Debian $debian_release; set DEBIAN_MIRROR to the URL of a mirror" >&2
     return 1
   }
-  add_suite "$state" "$debian_release-security" http://deb.debian.org/debian-security/ ||
+  add_suite "$state" "$debian_release-security" "${mirror:+${mirror%/}-security}" ||
     echo "$0: warning: using Debian $debian_release without its security updates" >&2
   (cd "$directory" && "${apt[@]}" download "$@")
 }
