@@ -8,22 +8,22 @@ use std::{
     io::{self, Seek},
     path::Path,
     process::{Child, Command, ExitStatus, Stdio},
-    time::{Duration, Instant},
 };
 
 use anyhow::{Context, bail, ensure};
 use piecework_runtime::linux::probe;
 use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
     fs::{MemfdFlags, memfd_create},
-    process::{Pid, Signal, kill_process},
+    io::retry_on_intr,
+    process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open},
 };
 
 /// `--images-from` never asks an engine for a name in this domain.
-const IMAGE: &str = "piecework.dev/doctor";
+const IMAGE: &str = "piecework.dev/doctor:trial";
 const RUN: [&str; 3] = ["run", "--quiet", "--timeout=60s"];
 /// When a command gets SIGTERM, and how much later SIGKILL.
-const TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const TIMEOUT: Timespec = Timespec { tv_sec: 90, tv_nsec: 0 };
 
 /// Runs `piecework run --host` with the absolute path `data_dir`.
 pub fn run_on_host(data_dir: &Path) -> anyhow::Result<()> {
@@ -73,7 +73,7 @@ fn execute(command: &mut Command) -> anyhow::Result<String> {
         if wait(&mut child)?.is_none() {
             child.kill()?;
         }
-        bail!("it did not exit within {} s", TIMEOUT.as_secs());
+        bail!("it did not exit within {} s", TIMEOUT.tv_sec);
     };
     log.rewind()?;
     let output = io::read_to_string(log)?;
@@ -81,11 +81,9 @@ fn execute(command: &mut Command) -> anyhow::Result<String> {
     Ok(output)
 }
 
-/// Waits up to [`TIMEOUT`]. It polls, because a process with threads cannot enter a user namespace.
+/// Waits up to [`TIMEOUT`], without a thread, which would keep the probes from a user namespace.
 fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
-    let deadline = Instant::now() + TIMEOUT;
-    while child.try_wait()?.is_none() && Instant::now() < deadline {
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let exit = pidfd_open(Pid::from_child(child), PidfdFlags::empty())?;
+    retry_on_intr(|| poll(&mut [PollFd::new(&exit, PollFlags::IN)], Some(&TIMEOUT)))?;
     child.try_wait()
 }
