@@ -90,6 +90,12 @@ pub async fn locate_pod(
     if has_server_later(flags, &reference, may_be_job, last.created_at).await {
         return Ok(None);
     }
+    // The same manifest may have been applied to the server since, with its own namespace.
+    let reference = JobReference { namespace: Some(last.namespace.clone()), ..reference };
+    if wanted.is_none() && has_server_later(flags, &reference, may_be_job, last.created_at).await {
+        options.scope.namespace = reference.namespace;
+        return Ok(None);
+    }
     let title = format!("pod/{name}");
     namespace::choose(&title, &Vec::from_iter(pods.iter().map(|pod| &*pod.namespace)))?;
     let LocalPod { namespace, created_at, location, job_uid } = pods.swap_remove(0);
