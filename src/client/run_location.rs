@@ -2,6 +2,7 @@
 
 use piecework_batch_api::history::JobOutcome;
 use piecework_cli::{JobAccess, JobQuery, JobReference, ServerFlags};
+use piecework_explain::text::quote;
 use piecework_jobs::sweep::is_here;
 use piecework_manifests::error::RunError;
 
@@ -31,6 +32,13 @@ pub(super) fn list_histories(flags: &ServerFlags) -> Vec<LocalHistory> {
 /// Builds a client for the temporary server of `run`.
 pub async fn connect(run: &LiveRun) -> anyhow::Result<kube::Client> {
     interactive::connect(load_config(&run.directory.join("kubeconfig")).await?)
+}
+
+/// Tells the user of a command that looks elsewhere how to reach the objects of `run`.
+pub fn point_to_objects(run: &LiveRun) {
+    let kubeconfig = run.directory.join("kubeconfig");
+    let kubeconfig = quote(&kubeconfig.to_string_lossy()).to_string();
+    print_note(&format!("For the objects of {}, add --kubeconfig {kubeconfig}", run.describe()));
 }
 
 /// Returns the run that has all the Jobs of `query`, and names it on stderr. Without one,

@@ -91,6 +91,9 @@ async fn dispatch(verb: &mut Verb) -> anyhow::Result<u8> {
     {
         return Ok(code);
     }
+    if matches!(verb, Verb::Get(_) | Verb::Describe(_)) {
+        list_runs(verb.server()).iter().for_each(run_location::point_to_objects);
+    }
     let selection = locate(verb.server(), &verb.build_job_query()).await;
     if verb.covers_all_runs() {
         return execute_everywhere(verb, selection).await;

@@ -62,6 +62,9 @@ fn choose_directory(options: &ServerOptions) -> anyhow::Result<(PathBuf, bool)> 
 pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     let (chosen, is_default) = choose_directory(&options)?;
     if options.personal.is_stop() {
+        if is_default && std::env::var_os("KUBECONFIG").is_some_and(|path| !path.is_empty()) {
+            print_note("This ignores $KUBECONFIG. To stop another server, add its --data-dir.");
+        }
         return stop(&chosen, &options).await;
     }
     let mut directory = data_dir::prepare(Some(chosen))?;

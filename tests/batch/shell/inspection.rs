@@ -40,9 +40,27 @@ fn with_explains_the_jobs_only_if_its_command_fails() {
         grep 'job.batch/migrate failed' err
         grep '| migration failed' err
         grep -A1 'pod/db-0 is not ready' err | grep '| syntax error'
+        grep 'These Jobs end with their server' err
         exits 1 grep Try: <<< "$(cat err)"
         exits 0 piecework with -- sh -c "$script"
         exits 1 grep 'migrate failed' <<< "$(cat err)"
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn a_pod_on_the_server_replaces_that_of_an_earlier_run_in_its_namespace() {
+    check(
+        r#"
+        trap 'piecework server --shutdown' EXIT
+        exits 1 piecework run k8s --set job:spec.backoffLimit=0
+        exits 1 piecework rerun migrate
+        grep 'repeating the Job as it was' err
+        sed -i 's/syntax error/on the server/' k8s/shop.yaml
+        piecework apply -f - <<< '{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"shop"}}'
+        piecework apply -f k8s
+        eventually 'piecework logs -n shop db-0 | grep "on the server"'
+        piecework logs db-0 | equals 'on the server'
         "#,
     );
 }

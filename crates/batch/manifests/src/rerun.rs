@@ -15,7 +15,7 @@ use piecework_jobs::{
     },
     caller::Caller,
     collect::collects_files,
-    fields::{encode, reads_stdin, uses_upload},
+    fields::{encode, is_command_job, reads_stdin, uses_upload},
     manifest::write_job,
     requests::decode,
     rerun::{Rerun, RerunSpec, plan},
@@ -64,6 +64,9 @@ pub async fn prepare(
     let Some(rerun) = plan(&sweep, spec, grid, caller).await? else { return Ok(None) };
     let Rerun { manifest: mut job, inputs, options } = rerun;
     if files.is_empty() && request.is_ephemeral_server {
+        if !is_command_job(&sweep.newest.job) {
+            client.inform("repeating the Job as it was; after editing it, use `piecework run`");
+        }
         files = find_manifests(&sweep.newest.job).unwrap_or_default();
         if !files.is_empty() {
             client.inform(&format!("reading the other objects from {} again", files.join(", ")));

@@ -12,6 +12,9 @@ sh -c "$(suggestion run.err 'logs pod/db-0')" | equals 'syntax error'
 piecework logs db-0 | equals 'syntax error'
 eventually 'piecework logs seed | grep seeded'
 piecework get job/migrate | grep migrate
+exits 0 piecework get pods -n shop
+grep -F -e "add --kubeconfig $kubeconfig" err
+piecework server --stop
 kill $run
 exits 130 wait $run
 sh -c "$(suggestion run.err 'logs pod/db-0')" | equals 'syntax error'

@@ -99,6 +99,12 @@ pub async fn report_unsuccessful(context: &Context) -> Result<(), Failure> {
             reported += 1;
         }
     }
+    if reported > 0 {
+        context.terminal.write_stderr(
+            b"These Jobs end with their server, so later commands find only other Jobs of the same \
+              name. To inspect them, repeat the command in `piecework with -- bash`.\n",
+        );
+    }
     Ok(())
 }
 
