@@ -24,7 +24,9 @@ const USER: u32 = 65_534;
 const SHELL: &str = "bash";
 const SHELL_WITH_SERVER: &str = "piecework with --allow-host-image -- bash";
 /// The pages in docs/how-to that another test runs from their first command on.
-const GUIDES_WITH_OWN_TESTS: [&str; 13] = [
+const GUIDES_WITH_OWN_TESTS: [&str; 14] = [
+    // `make test-machine` runs it.
+    "docker",
     "administration",
     "ci",
     "cron",
