@@ -19,13 +19,12 @@ check_repeated_runs() { # check_repeated_runs COUNT
   expect "failures in $1 runs on $(nproc) CPU" 0 $failures
 }
 
-list_job_traces() { find ~/.local/share/piecework -type f -name trace -path "*$1*" | grep .; }
-
 # Starts a Job with no retries that survives only a graceful termination.
 start_disruptable_job() { # start_disruptable_job NAME
   retry node_is_ready
   sed "s/machine-shutdown/$1/" tests/cases/machine-shutdown.yaml | piecework apply -f -
-  retry list_job_traces "$1"
+  retry kubectl --kubeconfig ~/.local/share/piecework/kubeconfig exec "job/$1" -c main -- \
+    test -s /scratch/trace || { piecework why "$1"; return 1; }
 }
 
 start_user_service() {
@@ -54,8 +53,10 @@ start_installed_server() {
 check_disruption() { # check_disruption JOB
   retry node_is_ready
   piecework wait --for=condition=Complete "job/$1" --timeout=300s
+  local pod
+  pod=$(piecework get pods -l "job-name=$1" --field-selector status.phase=Succeeded -o name)
   expect "termination order" "began pre-stop main-saved sidecar-ended" \
-    "$(xargs < "$(list_job_traces "$1")")"
+    "$(piecework logs -c main "$pod" | xargs)"
   piecework get pods -l "job-name=$1" -o json | grep '"type": "DisruptionTarget"'
   [ "$1" != installed ] || piecework wait checkpoint --timeout=300s
 }
@@ -68,6 +69,8 @@ run_schedule_once() {
 }
 
 check_schedule_waits() {
+  # The server replaces the kubeconfig's certificate, which is not valid yet, within a minute.
+  retry piecework get cronjob tick
   piecework why tick | tee ~/why
   grep -q ClockSetBack ~/why
   grep -qE 'next run is due in (2d|47h)' ~/why
