@@ -164,10 +164,7 @@ async fn verify(from: &dyn Store, revision: Revision, to: &dyn Store) -> Result<
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::{
-        sync::Arc,
-        task::{Context, Waker},
-    };
+    use std::sync::Arc;
 
     use super::*;
     use crate::{EmbeddedOptions, EmbeddedStore, tests::conformance::set};
@@ -211,12 +208,12 @@ mod tests {
         for number in 0..3 * MAX_COPY_BATCH_ENTRIES {
             set(&*from, &format!("/k/{number}"), "v").await;
         }
-        let mut copying = Box::pin(copy(&*from, &*to));
-        while to.get("/k/0").await.unwrap().0.is_none() {
-            assert!(copying.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-            tokio::task::yield_now().await;
-        }
-        drop(copying);
+        copy(&*from, &*to).await.unwrap();
+        // The marker is the oldest entry, so it is there wherever the copy stops.
+        let entries = to.list("", None, PAGE_SIZE, None).await.unwrap().entries;
+        let (marker, copied) = entries.split_last().unwrap();
+        assert_eq!(&*marker.key, INCOMPLETE_MARKER_KEY);
+        assert!(copied.iter().all(|entry| entry.create_revision > marker.create_revision));
         assert!(check_complete(&*to).await.is_err() && check_complete(&*from).await.is_ok());
         assert!(copy(&*from, &*to).await.unwrap_err().to_string().contains("did not complete"));
     }

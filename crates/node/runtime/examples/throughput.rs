@@ -16,13 +16,13 @@ async fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let [_, shim, count, concurrency, network] = &arguments[..] else {
         panic!(
-            "usage: throughput SHIM COUNT CONCURRENCY host|own (with /tmp/runtime/busybox from \
-             the tests)"
+            "usage: throughput SHIM COUNT CONCURRENCY host|own (with /var/tmp/runtime/busybox \
+             from the tests)"
         )
     };
     let (count, concurrency): (usize, usize) =
         (count.parse().unwrap(), concurrency.parse().unwrap());
-    let root = PathBuf::from(format!("/tmp/runtime/throughput-{}", std::process::id()));
+    let root = PathBuf::from(format!("/var/tmp/runtime/throughput-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
     let options = LinuxOptions {
         root: root.join("runtime"),
@@ -92,7 +92,7 @@ async fn run_container(
         sandbox: sandbox.clone(),
         name: "c".into(),
         attempt: 0,
-        layers: vec!["/tmp/runtime/busybox".into()],
+        layers: vec!["/var/tmp/runtime/busybox".into()],
         image: "busybox".into(),
         args: vec!["true".into()],
         resources: Resources { memory_limit_bytes: Some(64 << 20), ..Resources::default() },

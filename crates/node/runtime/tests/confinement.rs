@@ -71,9 +71,7 @@ async fn capabilities_seccomp_and_no_new_privileges() {
 async fn file_capabilities_apply_with_no_new_privs() {
     let node = TestNode::new("file-caps");
     node.create_sandbox("p", false).await;
-    // Where /tmp is a tmpfs, it is mounted nosuid, which also disables file capabilities.
-    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
-    let program = directory.path().join("cat");
+    let program = node.root.join("cat");
     fs::copy("/bin/busybox", &program).unwrap();
     // Revision 2, effective at once; CAP_NET_RAW is permitted (capabilities(7), "File capability
     // extended attribute versioning").

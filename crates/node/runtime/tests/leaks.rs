@@ -126,7 +126,7 @@ pub async fn run_agent(root: PathBuf) {
 #[tokio::main]
 async fn containers_outlive_a_killed_agent() {
     let count = read_env_count("RUNTIME_TEST_CONTAINERS", 20);
-    let root = PathBuf::from(format!("/tmp/runtime/outlive-{}", std::process::id()));
+    let root = PathBuf::from(format!("{}/outlive-{}", support::BASE, std::process::id()));
     fs::create_dir_all(root.join("logs")).unwrap();
     fs::create_dir_all(root.join("volume")).unwrap();
     support::busybox();

@@ -57,7 +57,7 @@ fn blocking_container(root: &Path) -> piecework_runtime::ContainerSpec {
 }
 
 fn prepare_root(name: &str) -> PathBuf {
-    let root = PathBuf::from(format!("/tmp/runtime/{name}-{}", std::process::id()));
+    let root = PathBuf::from(format!("{}/{name}-{}", support::BASE, std::process::id()));
     fs::create_dir_all(root.join("logs")).unwrap();
     fs::create_dir_all(root.join("volume")).unwrap();
     assert!(Command::new("mkfifo").arg(root.join("volume/pipe")).status().unwrap().success());

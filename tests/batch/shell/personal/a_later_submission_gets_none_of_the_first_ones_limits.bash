@@ -1,3 +1,5 @@
+# The suite itself may run under nice.
+renice 0 $$ || true
 show='nice; nproc; ulimit -v; ulimit -t; ionice'
 bash -c "$show" > expected
 cpu=$(grep Cpus_allowed_list /proc/self/status | grep -o '[0-9]*$')

@@ -15,7 +15,8 @@ use piecework_runtime::{
     state::{checksum, records::StartIntent},
 };
 
-const BASE: &str = "/tmp/runtime";
+/// Where /tmp is a tmpfs, its mount options disable device nodes and file capabilities.
+pub const BASE: &str = "/var/tmp/runtime";
 
 /// Returns an image layer, built once from Debian's `busybox-static`.
 pub fn busybox() -> PathBuf {
