@@ -9,7 +9,8 @@ add_user() { # add_user NAME
   systemctl restart systemd-logind
 }
 
-has_no_login() { ! loginctl list-sessions --no-legend | grep -w alice; }
+# systemd lists a lingering user's service manager as a session too.
+has_no_login() { ! loginctl list-sessions --no-legend | grep -vw manager | grep -w alice; }
 has_no_personal_server() { ! pgrep -u alice -f 'piecework server'; }
 
 check_logout_ends_server() { retry has_no_personal_server; }
