@@ -98,7 +98,9 @@ impl ItemCaches {
 
         let _lock = self.lock.lock();
         fs::create_dir_all(&cache.directory)?;
-        match owner.user.parse().ok().filter(|uid| owner.is_host && *uid != read_host_uid()) {
+        // Only root runs host processes as other users.
+        let may_be_other_user = owner.is_host && read_host_uid() == 0;
+        match owner.user.parse().ok().filter(|uid| may_be_other_user && *uid != 0) {
             Some(uid) => cache.create_outside(uid)?,
             None if cache.contents().exists() => {}
             None => {
