@@ -437,6 +437,7 @@ fn accepts_archives_that_go_accepts() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn unusual_entries_are_unpacked_as_by_containerd() {
     let (outer, result) = unpack_to_temp(
         &[

@@ -539,6 +539,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "requires root"]
     fn error_names_the_missing_controller() {
         // Like cgroupfs, sysfs does not allow creating files.
         let layout = CgroupLayout::V2 { root: "/sys".into() };
