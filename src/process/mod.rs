@@ -14,7 +14,6 @@ pub mod signals;
 
 use std::{io::Write, path::PathBuf, process::ExitCode, sync::OnceLock, time::Duration};
 
-use futures::FutureExt;
 use nix::sys::{
     prctl,
     resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit},
@@ -27,7 +26,7 @@ use piecework_runtime::{
     linux::rootless_session::{self, RootlessSession},
 };
 use piecework_telemetry::{LogQueue, format_error_chain};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::{
     cli::config::LogFormat,
@@ -35,6 +34,8 @@ use crate::{
     doctor::{self, refusal::NoContainers},
 };
 
+/// How long the async runtime may take to pass on a signal that has already arrived.
+const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long blocking tasks may delay the exit after the command has finished.
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The soft limit on open files is raised to this value, as in deploy/systemd.
@@ -179,7 +180,8 @@ impl Process {
                 let handler =
                     runtime.block_on(async { signal(SignalKind::from_raw(SIGXFSZ as i32)) });
                 let code = runtime.block_on(command).unwrap_or_else(|mut error| {
-                    if handler.is_ok_and(|mut signal| signal.recv().now_or_never().is_some()) {
+                    if handler.is_ok_and(|signal| runtime.block_on(has_exceeded_file_size(signal)))
+                    {
                         error = error.context("a file needs more room than `ulimit -f` allows");
                     }
                     self.report_error(&error)
@@ -205,4 +207,10 @@ impl Process {
         }
         code
     }
+}
+
+/// Returns whether `handler`, which is for SIGXFSZ, has been called.
+async fn has_exceeded_file_size(mut handler: Signal) -> bool {
+    rustix::process::getrlimit(rustix::process::Resource::Fsize).current.is_some()
+        && tokio::time::timeout(SIGNAL_DELIVERY_TIMEOUT, handler.recv()).await.is_ok()
 }
