@@ -94,6 +94,26 @@ fn a_rebuild_replaces_an_import_and_makes_results_stale() {
 }
 
 #[host_test(Root, Program("podman"))]
+fn a_partial_rerun_of_a_manifest_names_the_items_of_each_build() {
+    let script = r#"
+        sed -e 's/^spec:/&\n  completionMode: Indexed\n  completions: 2\n  backoffLimitPerIndex: 0/' \
+            -e 's/Always/&, command: [sh, -c, "grep -qv $JOB_COMPLETION_INDEX \/version"]/' \
+            job.yaml > indexed.yaml
+        build 1
+        exits 1 piecework run --images-from podman indexed.yaml
+        build fixed
+        for command in 'rerun app --failed' 'results app'; do
+            exits 0 piecework $command
+            grep -A 2 'items of job/app ran different versions of app:1' err | grep -o ': [01]$' |
+                sort | xargs | equals ': 0 : 1'
+        done
+        exits 0 piecework rerun app
+        exits 1 grep 'different versions' <<< "$(cat err)"
+    "#;
+    check_with_podman(&[PROJECT, script].concat());
+}
+
+#[host_test(Root, Program("podman"))]
 fn a_failed_migration_is_explained_by_its_database_and_succeeds_after_a_rebuild() {
     let shell = Shell::with_busybox(Account::Rootless);
     shell.copy_layout(&find_image("postgres-image"), "postgres");

@@ -1,6 +1,9 @@
 //! Fixes the version of the image of a Job made from options (docs/concepts/images.md).
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::FutureExt;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
@@ -9,6 +12,7 @@ use piecework_batch_api::{
     history::{Attempt, ContainerRole},
     image_pin::{IMAGE_ANNOTATION, ImagePin},
     items::ItemIndexes,
+    sweep::Continuation,
 };
 use piecework_client::{
     path::cluster_path,
@@ -31,7 +35,9 @@ use crate::{
     },
     fields::{is_command_job, is_single_command},
     requests::list_typed,
+    source::Patience,
     submit::request::SubmitRequest,
+    sweep::Sweep,
 };
 
 /// How long a submission to Kubernetes waits for the image's registry.
@@ -108,42 +114,69 @@ pub(crate) async fn pin_registry_tag(client: &ApiClient, job: &mut Job) {
     }
 }
 
-/// The image with which each item of an unpinned Job succeeded.
-#[derive(Default)]
-pub struct ImageVersions(BTreeMap<u32, String>);
+/// Returns the main image of a command or a manifest, if its Pods can run different versions.
+fn find_movable_tag(job: &Job) -> Option<&str> {
+    let image = main_container(job).image.as_deref();
+    image.filter(|image| !is_reserved(image) && !image.contains('@') && find_pin(job).is_none())
+}
+
+/// The indexes that succeeded with each version of an unpinned image.
+#[derive(Default, Clone)]
+pub struct ImageVersions(BTreeMap<String, BTreeSet<u32>>);
 
 impl ImageVersions {
     /// Notes the image of an attempt of `job` or of one of its reruns.
     pub fn add(&mut self, job: &Job, attempt: &Attempt) {
-        if let (Some(index), Some(image)) = (attempt.index, &attempt.image)
+        if let Some(image) = &attempt.image
             && attempt.container_role == ContainerRole::Main
             && attempt.container == main_container(job).name
             && attempt.exit_code == Some(0)
-            && find_unpinned_tag(job).is_some()
+            && find_movable_tag(job).is_some()
         {
             // Nodes can know one digest under different repositories.
-            self.0.insert(index, strip_repository(image).to_owned());
+            self.0.entry(strip_repository(image).to_owned()).or_default().extend(attempt.index);
         }
+    }
+
+    /// Notes the results that `job` keeps from earlier runs, if it is the rerun of a manifest. Unlike
+    /// a command, a manifest gets the current version of its image.
+    ///
+    /// # Errors
+    ///
+    /// Fails if those runs cannot be read.
+    pub async fn add_kept(&mut self, client: &ApiClient, job: &Job) -> Result<(), Failure> {
+        if is_command_job(job) || Continuation::from_job(job).number == 0 {
+            return Ok(());
+        }
+        let namespace = job.namespace().unwrap_or_default();
+        let sweep = Sweep::find(client, &namespace, &job.name_any()).await?;
+        let (_, parts) = sweep.read_parts().await?;
+        let mut rows = sweep.open_rows(&parts, Patience::Brief).await?;
+        for index in rows.list_indexes().iter() {
+            for (_, row) in rows.read(index).await? {
+                row.find_chosen().inspect(|entry| self.add(job, &entry.attempt));
+            }
+        }
+        rows.release().await;
+        Ok(())
     }
 
     /// Returns a warning that lists the items by version, if there are several.
     pub fn describe_mixture(&self, job: &Job) -> Option<String> {
-        let name = job.name_any();
-        let tag = find_unpinned_tag(job)?;
-        let mut versions = BTreeMap::<&str, Vec<u32>>::new();
-        for (index, version) in &self.0 {
-            versions.entry(version.as_str()).or_default().push(*index);
-        }
+        let tag = find_movable_tag(job).filter(|_| self.0.len() > 1)?;
         let mut text = format!(
-            "Warning: the items of job/{name} ran different versions of {}:",
+            "Warning: the items of job/{} ran different versions of {}:",
+            Continuation::from_job(job).name,
             neutralize(tag)
         );
-        for (version, indexes) in &versions {
-            let indexes: ItemIndexes = indexes.iter().copied().collect();
-            let list = shorten(&indexes.to_string(), MAX_LIST_BYTES);
-            text.push_str(&format!("\n  {}: {list}", neutralize(version)));
+        for (version, indexes) in &self.0 {
+            text.push_str(&format!("\n  {}", neutralize(version)));
+            if !indexes.is_empty() {
+                let indexes: ItemIndexes = indexes.iter().copied().collect();
+                text.push_str(&format!(": {}", shorten(&indexes.to_string(), MAX_LIST_BYTES)));
+            }
         }
-        (versions.len() > 1).then_some(text)
+        Some(text)
     }
 }
 

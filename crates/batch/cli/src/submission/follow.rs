@@ -569,7 +569,11 @@ impl JobFollower {
                 true => progress.inform(summary.trim_end()),
                 false => progress.print_note(summary.trim_end()),
             }
-            if let Some(warning) = job.images.describe_mixture(&job.job) {
+            let mut images = job.images.clone();
+            if let Err(failure) = Box::pin(images.add_kept(&self.client, &job.job)).await {
+                progress.print_note(&format!("Warning: cannot compare images: {failure}"));
+            }
+            if let Some(warning) = images.describe_mixture(&job.job) {
                 progress.print_note(&warning);
             }
             if let Err(failure) = job.missing.clone().ensure_empty(&self.client, &job.job) {
