@@ -8,6 +8,7 @@ mod busybox;
 mod cli;
 mod cluster;
 mod compare;
+mod containerd;
 mod directories;
 mod nodes;
 mod peers;

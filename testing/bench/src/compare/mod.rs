@@ -6,6 +6,7 @@
 mod backlog;
 mod containers;
 mod control_plane;
+mod images;
 mod queue;
 mod results;
 mod shell;
@@ -21,6 +22,7 @@ use piecework_fixture::repository;
 use tokio::time::Instant;
 
 use self::{
+    images::LargeImage,
     queue::Queue,
     results::{Baseline, Conditions, Metric, Results, count_cores, format_header},
     testbed::Testbed,
@@ -40,7 +42,8 @@ pub enum Comparison {
     Options,
     /// 1,000 host items of one second, 200 at a time, against xargs and GNU parallel.
     Slots,
-    /// 60 host items that collect a file, with an upload of 100 MB against one of three files.
+    /// 60 host items that collect a file, with a new or unchanged upload of 100 MB, against three
+    /// files.
     Collect,
     /// 4,000 tiny and 48 slow host items, against xargs.
     Uneven,
@@ -52,6 +55,12 @@ pub enum Comparison {
     Resume,
     /// `why`, `queue`, `history`, `get` and the dashboard with 20,000 waiting Jobs, against 200.
     Queue,
+    /// One container from start to exit, against Podman (needs root).
+    Container,
+    /// 1,000 tiny items with a container each (needs root).
+    ContainerItems,
+    /// Pulling and running an image of 1.4 GB, against containerd and Podman (needs root).
+    Pull,
     /// 20,000 tiny tasks in batches, against HyperQueue (needs root).
     Tasks,
     /// 500 Pods that write files and use the network (needs root).
@@ -85,19 +94,24 @@ impl Comparison {
 
     /// Returns the versions of the tools that the comparison runs, or fails if it cannot run here.
     async fn check_requirements(self, has_baseline: bool) -> anyhow::Result<Vec<String>> {
-        let needs_root = matches!(self, Self::Tasks | Self::Pods);
+        let needs_root = matches!(
+            self,
+            Self::Container | Self::ContainerItems | Self::Pull | Self::Tasks | Self::Pods
+        );
         ensure!(!needs_root || piecework::data_dir::is_root(), "it needs root");
         let tools: &[Tool] = match self {
             Self::Etcd => &[Tool::Etcd],
             Self::Queue => &[Tool::Time],
+            Self::Pull => &[Tool::Registry, Tool::Skopeo, Tool::Containerd, Tool::Podman],
             _ if has_baseline => &[],
+            Self::Container => &[Tool::Podman],
             Self::Items | Self::Slots | Self::Uneven => &[Tool::Parallel, Tool::Xargs],
             Self::Output | Self::Startup => &[Tool::Parallel],
             Self::Tasks => &[Tool::HyperQueue],
             Self::ControlPlane => &[Tool::Kubernetes, Tool::Etcd],
             Self::Upload => &[Tool::Rsync],
             Self::Options | Self::Collect | Self::Resume => &[],
-            Self::Pods | Self::Backlog | Self::Nodes => &[],
+            Self::ContainerItems | Self::Pods | Self::Backlog | Self::Nodes => &[],
         };
         futures::future::try_join_all(tools.iter().map(|tool| tool.read_version())).await
     }
@@ -109,6 +123,7 @@ struct Contender<'a> {
     /// Whose workload to run. A baseline runs that of the subject.
     workload: Side,
     queue: Option<Queue>,
+    image: Option<LargeImage>,
 }
 
 impl Contender<'_> {
@@ -131,10 +146,24 @@ impl Contender<'_> {
                 };
                 testbed.supervise(self.queue.insert(queue).measure(testbed)).await
             }
-            Comparison::Resume | Comparison::Pods | Comparison::Etcd if side == Side::Reference => {
+            Comparison::Container => images::measure_start(testbed, side).await,
+            Comparison::Pull => {
+                let image = match self.image.take() {
+                    Some(image) => image,
+                    None => testbed.supervise(LargeImage::publish(testbed)).await?,
+                };
+                testbed.supervise(self.image.insert(image).measure(testbed, side)).await
+            }
+            Comparison::Resume
+            | Comparison::ContainerItems
+            | Comparison::Pods
+            | Comparison::Etcd
+                if side == Side::Reference =>
+            {
                 Ok(Sample::new())
             }
             Comparison::Resume => shell::measure_resume(testbed).await,
+            Comparison::ContainerItems => images::measure_items(testbed).await,
             Comparison::Tasks => containers::measure_tasks(testbed, side).await,
             Comparison::Pods => containers::measure_pods(testbed).await,
             Comparison::Backlog => backlog::measure(testbed, side).await,
@@ -190,7 +219,7 @@ pub async fn run(options: &CompareOptions, common: &BenchOptions) -> anyhow::Res
         };
         let mut results = Results::new(name.clone(), Conditions { tools, ..conditions.clone() });
         let mut contenders = [(&testbed, Side::Subject), reference]
-            .map(|(testbed, workload)| Contender { testbed, workload, queue: None });
+            .map(|(testbed, workload)| Contender { testbed, workload, queue: None, image: None });
         let outcome = run_pairs(comparison, &mut contenders, options.pairs, &mut results, &path);
         if let Err(error) = outcome.await {
             eprintln!("{name} failed: {error:#}");

@@ -75,7 +75,8 @@ pub(super) async fn measure_slots(testbed: &Testbed, side: Side) -> anyhow::Resu
     Ok(vec![(metric(PARALLEL), parallel), (metric(XARGS), xargs)])
 }
 
-/// Measures 60 items that each collect a file, with 2,000 new files to upload or with three.
+/// Measures 60 items that each collect a file, with 2,000 files to upload or with three. The same
+/// line then runs again.
 pub(super) async fn measure_collect(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
     let items = testbed.scale(60);
     let numbers = format_sequence(items);
@@ -83,14 +84,21 @@ pub(super) async fn measure_collect(testbed: &Testbed, side: Side) -> anyhow::Re
     let project = shell.home.path().join("project");
     write_files(&project, if side == Side::Subject { testbed.scale(2000) } else { 3 })?;
     let arguments = "--upload project --collect *.out --each-line - -- cp 0/0 {}.out";
-    let seconds = shell.time_piecework(arguments).await?;
     let original = fs::read(project.join("0/0"))?;
-    for item in 1..=items {
-        let copy = fs::read(project.join(format!("{item}.out")))?;
-        ensure!(copy == original, "the file of item {item} is wrong");
+    let mut sample = Sample::new();
+    for name in [
+        "60 items that collect a file, 100 MB upload",
+        "60 items that collect a file, unchanged upload",
+    ] {
+        let seconds = shell.time_piecework(arguments).await?;
+        for item in 1..=items {
+            let path = project.join(format!("{item}.out"));
+            ensure!(fs::read(&path)? == original, "the file of item {item} is wrong");
+            fs::remove_file(path)?;
+        }
+        sample.push((Metric { name, unit: "s", against: "3 files" }, seconds));
     }
-    let name = "60 items that collect a file, 100 MB upload";
-    Ok(vec![(Metric { name, unit: "s", against: "3 files" }, seconds)])
+    Ok(sample)
 }
 
 /// Measures `sleep` over a list whose few slow items are next to each other.

@@ -18,6 +18,10 @@ pub(super) enum Tool {
     Etcd,
     Rsync,
     Time,
+    Podman,
+    Containerd,
+    Registry,
+    Skopeo,
 }
 
 impl Tool {
@@ -31,6 +35,10 @@ impl Tool {
             Self::Etcd => "etcd".into(),
             Self::Rsync => "rsync".into(),
             Self::Time => "time".into(),
+            Self::Podman => "podman".into(),
+            Self::Containerd => "containerd".into(),
+            Self::Registry => "docker-registry".into(),
+            Self::Skopeo => "skopeo".into(),
         });
         match self {
             Self::HyperQueue => command.args([

@@ -5,9 +5,8 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::atomic::{AtomicUsize, Ordering},
     time::Instant,
 };
@@ -15,7 +14,7 @@ use std::{
 use piecework_fixture::has_kubernetes;
 use serde_json::{Value, json};
 
-use crate::{peers, report::ReportRow, usage};
+use crate::{containerd::Containerd, peers, report::ReportRow, usage};
 
 /// The number of concurrent containers or processes for every system.
 const CONCURRENCY: usize = 8;
@@ -57,7 +56,7 @@ pub fn run() -> Vec<ReportRow> {
         ctr.values.push(
             100.0
                 / time_commands(100, |number| {
-                    containerd.build_run_command(&bundle.join("rootfs"), round, number)
+                    build_ctr_command(&containerd, &bundle.join("rootfs"), round, number)
                 }),
         );
         for (row, script, count) in &mut scripts {
@@ -144,59 +143,9 @@ fn build_runc_command(bundle: &Path, round: usize, number: usize) -> Command {
     command
 }
 
-/// A private containerd instance.
-struct Containerd {
-    process: Child,
-    address: String,
-}
-
-impl Containerd {
-    fn start(directory: &Path) -> Self {
-        let address = directory.join("containerd.sock").display().to_string();
-        let config = directory.join("containerd.toml");
-        let text = format!(
-            r#"version = 2
-root = {:?}
-state = {:?}
-disabled_plugins = ["io.containerd.grpc.v1.cri"]
-[grpc]
-address = {address:?}
-"#,
-            directory.join("containerd-root"),
-            directory.join("containerd-state")
-        );
-        fs::write(&config, text).unwrap();
-        let process = Command::new("containerd")
-            .arg("-c")
-            .arg(&config)
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn();
-        let mut process =
-            process.expect("containerd is not installed: run scripts/setup bench-suites");
-        let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-        assert!(
-            lines.by_ref().any(|line| line.unwrap().contains("successfully booted")),
-            "containerd failed to start"
-        );
-        std::thread::spawn(move || lines.for_each(drop));
-        Containerd { process, address }
-    }
-
-    fn build_run_command(&self, root: &Path, round: usize, number: usize) -> Command {
-        let mut command = Command::new("ctr");
-        let id = format!("piecework-bench-{}-{round}-{number}", std::process::id());
-        command
-            .args(["-a", &self.address, "run", "--rm", "--seccomp", "--rootfs"])
-            .arg(root)
-            .args([&id, "/bin/true"]);
-        command
-    }
-}
-
-impl Drop for Containerd {
-    fn drop(&mut self) {
-        let _ = Command::new("kill").arg(self.process.id().to_string()).status();
-        let _ = self.process.wait();
-    }
+fn build_ctr_command(containerd: &Containerd, root: &Path, round: usize, number: usize) -> Command {
+    let mut command = containerd.build_command();
+    let id = format!("piecework-bench-{}-{round}-{number}", std::process::id());
+    command.args(["run", "--rm", "--seccomp", "--rootfs"]).arg(root).args([&id, "/bin/true"]);
+    command
 }
