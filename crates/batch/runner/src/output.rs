@@ -11,6 +11,11 @@ use piecework_runtime::pipe_pacing;
 
 use crate::journal::JournalWriter;
 
+/// The capacity of a new pipe, with 4 KiB pages.
+const DEFAULT_PIPE_BYTES: usize = 64 << 10;
+/// A larger pipe lets a fast program and the runner wake each other less often.
+const BULK_PIPE_BYTES: usize = 256 << 10;
+
 /// An item's stdout and stderr. The runner keeps the write ends open, so that it wakes only for
 /// output and for the exit.
 pub struct ItemPipes<'a> {
@@ -48,6 +53,10 @@ impl<'a> ItemPipes<'a> {
             let mut pipe = &self.pipes[stream as usize].0;
             let mut bytes = vec![0; rustix::io::ioctl_fionread(pipe)? as usize];
             pipe.read_exact(&mut bytes)?;
+            if bytes.len() == DEFAULT_PIPE_BYTES {
+                // A user's pipes have a limit in total, so only those that fill up are enlarged.
+                let _ = rustix::pipe::fcntl_setpipe_size(pipe, BULK_PIPE_BYTES);
+            }
             self.write(stream, &bytes);
             copied += bytes.len();
         }

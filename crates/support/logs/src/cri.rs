@@ -4,6 +4,10 @@
 //! piecework adds the tag `F:lines` for several lines in one record (ADR 0044). They are separated
 //! by the byte 0x1E, and each is one nanosecond later than the one before. With `F:escaped`, the
 //! lines can also contain that byte, written as 0x1F `0`, and have 0x1F `1` for 0x1F.
+//!
+//! That lets a reader of a log file find the records from any offset. Output that is only ever read
+//! from its start has *raw* records instead, `+LENGTH TIME STREAM F LINES`, whose lines are unchanged.
+//! `LENGTH` has five digits, and counts the bytes between its space and the record's last newline.
 
 use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
 
@@ -13,6 +17,8 @@ pub const MAX_CONTENT_BYTES: usize = 16 << 10;
 pub(crate) const LINE_SEPARATOR: u8 = 0x1e;
 /// Starts a pair of bytes that stands for itself or for [`LINE_SEPARATOR`].
 const ESCAPE: u8 = 0x1f;
+/// The size of the `+LENGTH ` that starts a raw record.
+pub(crate) const RAW_PREFIX_BYTES: usize = 7;
 
 /// What the content of a record consists of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +29,8 @@ pub enum Layout {
     Lines,
     /// Several lines with escapes, so that binary output does not need a record for each newline.
     EscapedLines,
+    /// Several lines as they were written.
+    Raw,
 }
 
 /// The output stream that a line came from.
@@ -54,6 +62,7 @@ impl LogLine<'_> {
     pub fn count_lines(&self) -> usize {
         match self.layout {
             Layout::Line => 1,
+            Layout::Raw => memchr::memchr_iter(b'\n', self.content).count() + 1,
             _ => memchr::memchr_iter(LINE_SEPARATOR, self.content).count() + 1,
         }
     }
@@ -77,7 +86,7 @@ impl LogLine<'_> {
         let start = text.len();
         text.reserve(self.content.len() + 1);
         text.extend_from_slice(self.content);
-        if self.layout != Layout::Line {
+        if matches!(self.layout, Layout::Lines | Layout::EscapedLines) {
             replace_byte(&mut text[start..], LINE_SEPARATOR, b'\n');
         }
         if self.layout == Layout::EscapedLines {
@@ -94,10 +103,14 @@ impl LogLine<'_> {
         let stream = if self.stream == Stream::Stdout { " stdout" } else { " stderr" };
         let tag = match (self.partial, self.layout) {
             (true, _) => " P ",
-            (false, Layout::Line) => " F ",
+            (false, Layout::Line | Layout::Raw) => " F ",
             (false, Layout::Lines) => " F:lines ",
             (false, Layout::EscapedLines) => " F:escaped ",
         };
+        if self.layout == Layout::Raw {
+            let length = self.time.len() + stream.len() + tag.len() + self.content.len();
+            log.extend_from_slice(format!("+{length:05} ").as_bytes());
+        }
         for field in [self.time, stream, tag] {
             log.extend_from_slice(field.as_bytes());
         }
@@ -149,9 +162,24 @@ fn unescape(mut escaped: &[u8], bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(escaped);
 }
 
-/// Parses one line. Returns `None` if it is malformed.
-pub fn parse(line: &[u8]) -> Option<LogLine<'_>> {
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
+/// Returns the size of the raw record that has this `start`, without its last newline.
+pub(crate) fn measure_raw(start: &[u8]) -> Option<usize> {
+    let digits = start.get(..RAW_PREFIX_BYTES)?.strip_prefix(b"+")?.strip_suffix(b" ")?;
+    Some(RAW_PREFIX_BYTES + str::from_utf8(digits).ok()?.parse::<usize>().ok()?)
+}
+
+/// Parses one record. Returns `None` if it is malformed.
+pub fn parse(record: &[u8]) -> Option<LogLine<'_>> {
+    let Some(size) = measure_raw(record) else {
+        return parse_fields(record.strip_suffix(b"\n").unwrap_or(record));
+    };
+    let (whole, b"" | b"\n") = record.split_at_checked(size)? else { return None };
+    let line = parse_fields(&whole[RAW_PREFIX_BYTES..])?;
+    let is_valid = !line.partial && line.content.len() <= MAX_CONTENT_BYTES;
+    is_valid.then_some(LogLine { layout: Layout::Raw, ..line })
+}
+
+fn parse_fields(line: &[u8]) -> Option<LogLine<'_>> {
     let mut parts = line.splitn(4, |byte| *byte == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
     let stream = match parts.next()? {
@@ -186,7 +214,12 @@ mod tests {
     #[test]
     fn parses_lines() {
         let line = |stream, partial, content: &'static [u8]| Some((stream, partial, content));
-        let cases: [(&[u8], Option<Parts>); 8] = [
+        let cases: [(&[u8], Option<Parts>); 13] = [
+            (b"+00015 T stdout F a\n\x1e\n", line(Stream::Stdout, false, b"a\n\x1e\n")),
+            (b"+00014 T stdout F a\n\x1e\n", line(Stream::Stdout, false, b"a\n\x1e")),
+            (b"+00016 T stdout F a\n\x1e\n", None),
+            (b"+00012 T stdout F a\n\x1e\n", None),
+            (b"+00014 T stdout P a\n\x1e\n", None),
             (
                 b"2024-01-01T00:00:00.5Z stdout F hello world\n",
                 line(Stream::Stdout, false, b"hello world"),

@@ -34,6 +34,13 @@ impl RecordEncoder {
         LogLine { time, stream, partial, layout: Layout::Line, content }.write_to(log);
     }
 
+    /// Like [`Self::encode`], with raw records. The log can then be read only from its start.
+    pub fn encode_raw(&mut self, now: Timestamp, stream: Stream, bytes: &[u8], log: &mut Vec<u8>) {
+        for chunk in bytes.chunks(MAX_CONTENT_BYTES) {
+            self.encode_chunk(now, stream, Layout::Raw, chunk, log);
+        }
+    }
+
     /// Appends all of `bytes` to `log`, in multiline records wherever possible.
     pub fn encode(&mut self, now: Timestamp, stream: Stream, bytes: &[u8], log: &mut Vec<u8>) {
         for chunk in bytes.chunks(MAX_CONTENT_BYTES) {
@@ -63,6 +70,10 @@ impl RecordEncoder {
             rest = &chunk[end + 1..];
             match memchr::memchr_iter(b'\n', lines).count() + 1 {
                 1 => self.encode_line(now, stream, false, lines, log),
+                count if layout == Layout::Raw => {
+                    let time = self.reserve_timestamps(now, count);
+                    LogLine { time, stream, partial: false, layout, content: lines }.write_to(log);
+                }
                 count => {
                     let escaped = (layout == Layout::EscapedLines).then(|| escape(lines));
                     let content = escaped.as_deref().unwrap_or(lines);
@@ -92,11 +103,14 @@ mod tests {
     use super::*;
     use crate::{Format, TextDecoder, TextOptions};
 
-    fn encode(bytes: &[u8], read_bytes: usize) -> Vec<u8> {
+    type Encode = fn(&mut RecordEncoder, Timestamp, Stream, &[u8], &mut Vec<u8>);
+    const METHODS: [Encode; 2] = [RecordEncoder::encode, RecordEncoder::encode_raw];
+
+    fn encode(method: Encode, bytes: &[u8], read_bytes: usize) -> Vec<u8> {
         let mut encoder = RecordEncoder::default();
         let mut log = Vec::new();
         for chunk in bytes.chunks(read_bytes) {
-            encoder.encode(Timestamp::UNIX_EPOCH, Stream::Stdout, chunk, &mut log);
+            method(&mut encoder, Timestamp::UNIX_EPOCH, Stream::Stdout, chunk, &mut log);
         }
         log
     }
@@ -112,29 +126,34 @@ mod tests {
         let digit = |number: usize, place| b"01\n\x1e\x1f"[number / 5_usize.pow(place) % 5];
         let mut bytes = b"\n\n\xff\r\n".repeat(8000);
         bytes.extend((0..15_625).flat_map(|number| (0..6).map(move |place| digit(number, place))));
-        for read_bytes in [3, 6, 4096, usize::MAX] {
-            let log = encode(&bytes, read_bytes);
-            assert!(decode(&log, Format::Text) == bytes, "{read_bytes}");
-            assert!(decode(&decode(&log, Format::Cri), Format::Text) == bytes, "{read_bytes}");
-            assert!(decode(&log, Format::Stored) == log, "{read_bytes}");
+        for method in METHODS {
+            for read_bytes in [3, 6, 4096, usize::MAX] {
+                let log = encode(method, &bytes, read_bytes);
+                assert!(decode(&log, Format::Text) == bytes, "{read_bytes}");
+                assert!(decode(&decode(&log, Format::Cri), Format::Text) == bytes, "{read_bytes}");
+                assert!(decode(&log, Format::Stored) == log, "{read_bytes}");
+            }
         }
     }
 
     #[test]
     fn short_lines_share_a_record_but_not_a_timestamp() {
         let bytes = b"y\n".repeat(20_000);
-        let log = encode(&bytes, usize::MAX);
-        assert!(log.len() < bytes.len() * 101 / 100);
-        assert!(decode(&log, Format::Cri) == encode(&bytes, 2));
+        for method in METHODS {
+            let log = encode(method, &bytes, usize::MAX);
+            assert!(log.len() < bytes.len() * 101 / 100);
+            assert!(decode(&log, Format::Cri) == encode(method, &bytes, 2));
+        }
     }
 
     #[test]
     fn binary_output_shares_records_of_limited_size() {
         let all_bytes = Vec::from_iter(0..=u8::MAX).repeat(1000);
-        let log = encode(&all_bytes, usize::MAX);
-        assert!(log.len() < all_bytes.len() * 103 / 100);
         let separators = b"\x1e\x1e\x1e\n".repeat(20_000);
-        assert!(decode(&encode(&separators, usize::MAX), Format::Text) == separators);
+        for method in METHODS {
+            assert!(encode(method, &all_bytes, usize::MAX).len() < all_bytes.len() * 103 / 100);
+            assert!(decode(&encode(method, &separators, usize::MAX), Format::Text) == separators);
+        }
     }
 
     #[test]

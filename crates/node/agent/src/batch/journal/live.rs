@@ -126,7 +126,7 @@ impl LiveItem {
                 Some(Frame::Start { .. }) => self.start = self.offset,
                 Some(Frame::Output { time, stream, bytes }) => {
                     let new = bytes.get(self.skipped.saturating_sub(self.position) as usize..);
-                    self.encoder.encode(
+                    self.encoder.encode_raw(
                         to_timestamp(time),
                         stream,
                         new.unwrap_or_default(),

@@ -17,10 +17,10 @@ use crate::batch::history::output::Output;
 
 /// Longer output is compressed as a stream.
 const MAX_BUFFERED_BYTES: u64 = 256 << 10;
-/// The start of a stream that decides whether it is worth compressing.
-const SAMPLE_BYTES: u64 = 64 << 10;
-/// Leaves bytes that do not repeat as they are, which is several times faster.
-const INCOMPRESSIBLE_LEVEL: i32 = -1;
+/// Above this size, compression would take longer than most programs need to print the output.
+const MAX_COMPACT_BYTES: u64 = 4 << 20;
+/// Finds only long repetitions, as in logs, and copies other bytes as they are.
+const FAST_LEVEL: i32 = -20;
 
 /// Converts a time of the journal.
 pub(super) fn to_timestamp(nanoseconds: u64) -> Timestamp {
@@ -57,16 +57,13 @@ impl ItemOutput {
     ///
     /// Fails if its frames have become unreadable.
     pub fn open(self) -> io::Result<Output> {
-        let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
         // For small output, zstd allocates much less in a single call.
-        if let Some(bytes) = self.compress_inline(&mut compressor) {
+        if let Some(bytes) = self.compress_inline(&mut Compressor::new(COMPRESSION_LEVEL)?) {
             return Ok(Output::Inline(bytes));
         }
-        let mut sample = Vec::new();
-        self.clone().into_records().take(SAMPLE_BYTES).read_to_end(&mut sample)?;
-        let shrinks = compressor.compress(&sample)?.len() < sample.len() / 20 * 19;
-        let level = if shrinks { COMPRESSION_LEVEL } else { INCOMPRESSIBLE_LEVEL };
-        let mut encoder = Encoder::new(self.into_records(), level)?;
+        let is_large = self.frames.end - self.frames.start > MAX_COMPACT_BYTES;
+        let level = if is_large { FAST_LEVEL } else { COMPRESSION_LEVEL };
+        let mut encoder = Encoder::with_buffer(self.into_records(), level)?;
         encoder.include_checksum(true)?;
         Output::from_reader(encoder)
     }
@@ -82,19 +79,31 @@ struct RecordReader {
     records: Cursor<Vec<u8>>,
 }
 
-impl Read for RecordReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+impl BufRead for RecordReader {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.records.fill_buf()?.is_empty() && !self.unread.frames.is_empty() {
-            let mut records = Vec::new();
+            self.records.set_position(0);
+            let records = self.records.get_mut();
+            records.clear();
             match self.unread.journal.read_frame(&mut self.unread.frames.start) {
                 Some(Frame::Output { time, stream, bytes }) => {
-                    self.encoder.encode(to_timestamp(time), stream, &bytes, &mut records);
+                    self.encoder.encode_raw(to_timestamp(time), stream, &bytes, records);
                 }
                 Some(Frame::Release) => {}
                 _ => return Err(io::Error::other("the journal was changed or is unreadable")),
             }
-            self.records = Cursor::new(records);
         }
+        self.records.fill_buf()
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.records.consume(count);
+    }
+}
+
+impl Read for RecordReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.fill_buf()?;
         self.records.read(buffer)
     }
 }
