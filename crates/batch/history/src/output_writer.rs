@@ -10,6 +10,7 @@ use std::{
 };
 
 use piecework_batch_api::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
+use rustix::fs::{Advice, fadvise};
 use tempfile::NamedTempFile;
 
 use crate::{
@@ -27,6 +28,8 @@ const FILE_NAME_LENGTH: usize = 20;
 const RESERVED_BYTES: u64 = 8 << 20;
 /// A smaller output leaves this multiple of its size.
 const RESERVE_FACTOR: u64 = 16;
+/// The disk starts to write after this much output, so that the final sync has little left to do.
+const WRITEBACK_BYTES: u64 = 8 << 20;
 
 /// An output that is being stored. One that exceeds the size of the whole archive is discarded and
 /// recorded as dropped, unless its Job has a reader.
@@ -143,6 +146,9 @@ impl Write for OutputWriter {
                 };
                 file.write_all(&std::mem::take(&mut self.buffer))?;
                 file.write_all(data)?;
+                if self.size % WRITEBACK_BYTES < data.len() as u64 {
+                    start_writeback(file.as_file(), self.size);
+                }
             }
             _ => self.buffer.extend_from_slice(data),
         }
@@ -152,6 +158,13 @@ impl Write for OutputWriter {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Starts to write the last pages before `end`. Linux drops only clean pages on this advice, so the
+/// new ones stay cached for their first reader.
+fn start_writeback(file: &File, end: u64) {
+    let start = end.saturating_sub(WRITEBACK_BYTES);
+    let _ = fadvise(file, start, None, Advice::DontNeed);
 }
 
 /// Fails with `StorageFull` if an output of `size` bytes would take the last of the disk.

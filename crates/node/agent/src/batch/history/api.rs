@@ -19,7 +19,7 @@ use super::{Report, output::Output};
 use crate::{host::disk, limits::HISTORY_REQUEST_TIMEOUT};
 
 /// Bytes of output that an upload reads at once.
-const CHUNK_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The failure of a history request.
 #[derive(Debug, thiserror::Error)]

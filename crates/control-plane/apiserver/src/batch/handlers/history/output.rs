@@ -8,7 +8,7 @@ use std::{
 };
 
 use axum::body::{Body, BodyDataStream, Bytes};
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::try_join, stream};
 use http::{Response, StatusCode};
 use piecework_api::status::Status;
 use piecework_batch_api::history::{AttemptEntry, OutputState};
@@ -123,8 +123,9 @@ pub(super) async fn upload(
     let mut next = Some(start);
     while let Some(chunk) = next {
         let write = move |_: &Archive| Ok(writer.write_all(&chunk).map(|()| writer)?);
-        writer = wait_for_progress(executor.run(Pool::Upload, write)).await??;
-        next = read_chunk(&mut body).await?;
+        let writing = async { wait_for_progress(executor.run(Pool::Upload, write)).await? };
+        // An agent in this process reads its next chunk only when that is asked for.
+        (writer, next) = try_join(writing, read_chunk(&mut body)).await?;
     }
     let writer = executor.run(Pool::Upload, move |_| writer.finish().map(|()| writer)).await?;
 
