@@ -22,6 +22,8 @@ pub const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The least time between two reads of a Job's new records, so that one covers many items.
 pub const RECORD_POLL_PERIOD: Duration = Duration::from_millis(50);
+/// There is no such pause if only this many items are left.
+pub const MAX_UNPACED_ROWS: usize = 16;
 
 /// How long a request for rows or output may be silent before it is repeated.
 pub const READ_SILENCE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     access::{main_container, pod_spec},
     history::{HistoryClient, identify_record},
-    limits::RECORD_POLL_PERIOD,
+    limits::{MAX_UNPACED_ROWS, RECORD_POLL_PERIOD},
 };
 
 pub(super) struct RecordSource {
@@ -235,7 +235,7 @@ impl RowWatch {
         if !changes.has_more {
             changes.running = std::mem::take(&mut self.running);
             // A pause lets one request cover many items, but it must not delay the end.
-            if self.unseen_rows > 0 {
+            if self.unseen_rows > MAX_UNPACED_ROWS {
                 self.next_read = Instant::now() + RECORD_POLL_PERIOD;
             }
             if changes.has_ended && !source.has_every_attempt {
