@@ -11,7 +11,7 @@ use piecework_apiserver::{HistoryMode, NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_images::{engine::Engine, registry::RegistryConfig};
 use piecework_runtime::{
     Rlimit,
-    linux::{Lifetime, cni::CniPaths},
+    linux::{ExpectedWork, Lifetime, cni::CniPaths},
 };
 
 use super::{content::ContentConfig, history::HistoryConfig, store::StoreConfig};
@@ -112,7 +112,7 @@ impl ControlPlaneConfig {
             runtime: RuntimeChoice::Embedded,
             host_image: false,
             host_processes: false,
-            lifetime: Lifetime::Temporary { shares_stdin: false, is_host_only: false },
+            lifetime: Lifetime::Temporary { shares_stdin: false, work: ExpectedWork::Any },
             cni: None,
             rlimits: Vec::new(),
             devices: DeviceConfig::default(),

@@ -7,7 +7,7 @@ use piecework_apiserver::ContainerRefusal;
 use piecework_runner::install::is_noexec;
 use piecework_runtime::{
     Error,
-    linux::{Lifetime, probe, rootless_session},
+    linux::{ExpectedWork, Lifetime, probe, rootless_session},
 };
 
 use super::{
@@ -75,7 +75,7 @@ pub fn check_containers() -> Result<(), NoContainers> {
 pub fn find_refusal(node_data: &Path, lifetime: Lifetime) -> Option<ContainerRefusal> {
     let restart = match lifetime {
         // Such a process has not tried to get privileges.
-        Lifetime::Temporary { is_host_only: true, .. } => return None,
+        Lifetime::Temporary { work: ExpectedWork::HostCommands, .. } => return None,
         Lifetime::Temporary { .. } => "",
         Lifetime::Persistent => "; after that, run `piecework server --stop` and submit again",
     };

@@ -26,7 +26,7 @@ use piecework_runtime::{
     Rlimit, Runtime,
     cri::CriRuntime,
     host::rootless,
-    linux::{Lifetime, LinuxOptions, LinuxRuntime, cni::CniPaths, rootless_session},
+    linux::{ExpectedWork, Lifetime, LinuxOptions, LinuxRuntime, cni::CniPaths, rootless_session},
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -130,7 +130,8 @@ impl NodeRuntime {
                 // A rootless server runs Pods only for its user and those whom that user admits.
                 let host_processes = host_processes
                     || (lifetime == Lifetime::Persistent && rootless_session::read_host_uid() != 0);
-                if !matches!(lifetime, Lifetime::Temporary { is_host_only: true, .. }) {
+                if !matches!(lifetime, Lifetime::Temporary { work: ExpectedWork::HostCommands, .. })
+                {
                     rootless_session::warn_about_network();
                 }
                 let shim = rootless_session::executable_path();

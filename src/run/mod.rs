@@ -39,7 +39,7 @@ use piecework_manifests::{
     gpus::GpuSource,
     workload::Workload,
 };
-use piecework_runtime::linux::Lifetime;
+use piecework_runtime::linux::{ExpectedWork, Lifetime};
 use piecework_telemetry::format_error_chain;
 
 use self::{
@@ -473,10 +473,11 @@ async fn run_on_temporary_server(
     let shares_stdin =
         request.submit.caller.as_ref().is_some_and(|caller| workload.can_share_stdin(caller))
             && dashboard.is_none();
-    let is_host_only = workload.is_command()
-        && workload.uses_host()
-        && workload.has_only_commands()
-        && dashboard.is_none();
+    let work = match workload.is_command() && workload.has_only_commands() && dashboard.is_none() {
+        true if workload.uses_host() => ExpectedWork::HostCommands,
+        true => ExpectedWork::Commands,
+        false => ExpectedWork::Any,
+    };
     let mut config = ControlPlaneConfig {
         image_dir: base.join("images"),
         history: Some(options.history.to_config(&base, HistoryMode::Temporary)),
@@ -486,7 +487,7 @@ async fn run_on_temporary_server(
         images_from: options.engine.images_from,
         host_image: options.allow_host_image,
         host_processes: options.allow_host_processes,
-        lifetime: Lifetime::Temporary { shares_stdin, is_host_only },
+        lifetime: Lifetime::Temporary { shares_stdin, work },
         rlimits: options.default_ulimit,
         devices: options.devices.to_temporary_config(&base),
         ..ControlPlaneConfig::ephemeral(

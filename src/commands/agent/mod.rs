@@ -27,7 +27,7 @@ use piecework_client::clock::{Clock, SystemClock};
 use piecework_images::engine::EngineUse;
 use piecework_jobs::notice_need::Need;
 use piecework_join::{Membership, Trust, connection::Server};
-use piecework_runtime::linux::Lifetime;
+use piecework_runtime::linux::{ExpectedWork, Lifetime};
 use tokio::{
     sync::{oneshot, watch},
     time::timeout,
@@ -107,7 +107,7 @@ async fn run(
             cni: node_flags.cni_paths(),
             rlimits: node_flags.default_ulimit.clone(),
             lifetime: match options.temporary {
-                true => Lifetime::Temporary { shares_stdin: false, is_host_only: false },
+                true => Lifetime::Temporary { shares_stdin: false, work: ExpectedWork::Any },
                 false => Lifetime::Persistent,
             },
         },

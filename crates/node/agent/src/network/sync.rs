@@ -20,7 +20,7 @@ use piecework_client::{
 use piecework_runtime::Error;
 use tokio::{
     sync::Notify,
-    time::{MissedTickBehavior, interval, sleep},
+    time::{Instant, MissedTickBehavior, interval_at, sleep},
 };
 
 use super::{health, host_pods, routes, services::join, state::Network};
@@ -203,7 +203,8 @@ fn publish_services(network: &Network, services: &Cache<Service>, slices: &Cache
 async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) -> Infallible {
     let mut backoff =
         Backoff::new(RetryLimits { base: FORWARDING_INTERVAL, cap: FORWARDING_RETRY_CAP });
-    let mut checks = interval(FORWARDING_CHECK_INTERVAL);
+    let mut checks =
+        interval_at(Instant::now() + FORWARDING_CHECK_INTERVAL, FORWARDING_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

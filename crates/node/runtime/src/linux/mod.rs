@@ -89,10 +89,18 @@ pub enum Lifetime {
         /// The first container reads this process's standard input directly, so what
         /// it leaves unread remains for the caller.
         shares_stdin: bool,
-        /// Only host processes are expected, so nothing is prepared for containers, and
-        /// NetworkPolicies are rejected.
-        is_host_only: bool,
+        work: ExpectedWork,
     },
+}
+
+/// The Pods that a runtime gets. It prepares only what they need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpectedWork {
+    Any,
+    /// Commands whose output is read only from their journals. NetworkPolicies are rejected.
+    Commands,
+    /// Such commands, without containers.
+    HostCommands,
 }
 
 /// The built-in container runtime.
@@ -112,7 +120,7 @@ struct RuntimeState {
     rlimits: Vec<Rlimit>,
     /// See [`state::records::StartIntent::owner`].
     owner: Option<process::ProcessIdentity>,
-    is_host_only: bool,
+    work: ExpectedWork,
     trash: Trash,
     start_failures: Mutex<start_failures::StartFailures>,
     locks: Locks,
@@ -151,10 +159,12 @@ impl LinuxRuntime {
         create_base_layer(&directories.base())?;
         fs::create_dir_all(directories.mount_point()).context(step)?;
         let spawner = Spawner::new(&options, directories.root());
-        let is_host_only = !privileges::can_mount()
-            || matches!(options.lifetime, Lifetime::Temporary { is_host_only: true, .. });
+        let work = match options.lifetime {
+            Lifetime::Persistent => ExpectedWork::Any,
+            Lifetime::Temporary { work, .. } => work,
+        };
         // Start the spawner now so that it initializes while the agent does.
-        spawner.start(is_host_only)?;
+        spawner.start(work == ExpectedWork::HostCommands || !privileges::can_mount())?;
         let owner = (options.lifetime != Lifetime::Persistent)
             .then(|| process::ProcessIdentity::from_pid(std::process::id() as i32))
             .transpose()
@@ -170,7 +180,7 @@ impl LinuxRuntime {
             cni: options.cni,
             rlimits: options.rlimits,
             owner,
-            is_host_only,
+            work,
             trash: Trash::default(),
             start_failures: Mutex::default(),
             locks: Locks::default(),
@@ -255,7 +265,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 #[async_trait::async_trait]
 impl Runtime for LinuxRuntime {
     fn has_log_readers(&self) -> bool {
-        !self.shared.is_host_only || self.shared.owner.is_none()
+        self.shared.work == ExpectedWork::Any
     }
 
     fn version(&self) -> String {
@@ -394,7 +404,10 @@ impl Runtime for LinuxRuntime {
     }
 
     fn packet_filter_unsupported_reason(&self) -> Option<&'static str> {
-        if self.shared.is_host_only {
+        if self.shared.work != ExpectedWork::Any {
+            return Some("it runs only commands");
+        }
+        if !privileges::can_mount() {
             return Some("it runs only host processes");
         }
         packet_filter::find_unsupported_reason(self.shared.cni.is_some())

@@ -9,8 +9,9 @@ use super::{
 use crate::{Error, bridge_netns, error::Context as _, forwarding::Forwarding};
 
 impl Network {
-    /// Creates or completes the bridge and returns its interface index.
-    pub(super) fn create_bridge(&self, subnet: Subnet) -> Result<u32, Error> {
+    /// Creates or completes the bridge and returns its interface index. Unless it `needs_rules`,
+    /// the caller installs them before a Pod starts.
+    pub(super) fn create_bridge(&self, subnet: Subnet, needs_rules: bool) -> Result<u32, Error> {
         let name = self.directories.bridge();
         let step = || format!("create bridge {name}");
         let mut netlink = Netlink::open().context(step)?;
@@ -27,6 +28,24 @@ impl Network {
         })
         .context(step)?;
         netlink.set_up(index).context(step)?;
+        if needs_rules {
+            self.install_initial_rules(subnet, existed)?;
+        }
+        enable_forwarding()?;
+        if bridge_netns::is_separate() {
+            // The namespace carries only our traffic. The file is missing if `br_netfilter` is not
+            // loaded.
+            let _ = bridge_netns::run(|| fs::write(BRIDGE_NF_SYSCTL, "0"));
+        }
+        if let Some(network) = subnet.pod_network() {
+            bridge_netns::set_pod_range(network.range);
+        }
+        Ok(index)
+    }
+
+    /// Lets Pods reach other networks. `existed` says whether the bridge is from a previous run.
+    fn install_initial_rules(&self, subnet: Subnet, existed: bool) -> Result<(), Error> {
+        let name = self.directories.bridge();
         let table = self.directories.nft_table();
         // Keep the previous run's rules until `set_forwarding` replaces them atomically, so that
         // Services work during a restart.
@@ -43,16 +62,7 @@ impl Network {
             Err(Error::Unsupported(text)) => tracing::warn!("{text}"),
             result => result?,
         }
-        enable_forwarding()?;
-        if bridge_netns::is_separate() {
-            // The namespace carries only our traffic. The file is missing if `br_netfilter` is not
-            // loaded.
-            let _ = bridge_netns::run(|| fs::write(BRIDGE_NF_SYSCTL, "0"));
-        }
-        if let Some(network) = subnet.pod_network() {
-            bridge_netns::set_pod_range(network.range);
-        }
-        Ok(index)
+        Ok(())
     }
 
     /// Repairs external changes to the bridge, if one was created.
@@ -67,7 +77,7 @@ impl Network {
             return netlink.set_up(index).context(step);
         }
         tracing::warn!("Pod network bridge {name} was removed externally; recreating it");
-        let bridge = self.create_bridge(subnet)?;
+        let bridge = self.create_bridge(subnet, true)?;
         for host_veth in list_veths(&self.directories)? {
             match netlink
                 .attach_to_bridge(&host_veth, bridge)

@@ -4,9 +4,9 @@
 //! The rules are appended, so the administrator's rules (including `DOCKER-USER`) take precedence.
 //! Hosts without Docker's chain are left alone: there a DROP policy is the administrator's choice.
 
-use std::{collections::BTreeSet, io, os::unix::process::CommandExt, process::Command};
+use std::{collections::BTreeSet, io};
 
-use crate::{bridge_netns, forwarding::AddressRange, host::programs::search_path};
+use crate::{bridge_netns, forwarding::AddressRange, host::programs::build_command};
 
 /// Accepts traffic from the bridge, and traffic to it that is a reply, was sent to a published
 /// port, or comes from the Pods of other nodes. Failures are logged.
@@ -55,13 +55,8 @@ fn sync(bridge: &str, matches: &[String]) {
 }
 
 fn run_iptables(arguments: &str) -> io::Result<String> {
-    // In its own process group, so that Ctrl-C does not interrupt the cleanup.
-    let output = Command::new("iptables")
-        .args(["-w", "5"])
-        .args(arguments.split(' '))
-        .env("PATH", search_path())
-        .process_group(0)
-        .output()?;
+    let output =
+        build_command("iptables")?.args(["-w", "5"]).args(arguments.split(' ')).output()?;
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }

@@ -23,7 +23,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     net::Ipv4Addr,
+    panic::resume_unwind,
     sync::Arc,
+    thread,
 };
 
 use parking_lot::Mutex;
@@ -352,7 +354,8 @@ impl Network {
                      directory is a copy, stop the original or run `ip link delete {other}`"
                 );
             }
-            state.bridge = Some(self.create_bridge(subnet)?);
+            // With Services, `set_forwarding` follows, and installs all rules at once.
+            state.bridge = Some(self.create_bridge(subnet, state.service_range.is_none())?);
         }
         Ok(subnet)
     }
@@ -399,9 +402,13 @@ impl Network {
         let name = self.directories.bridge();
         let mut netlink = Netlink::open().context(|| format!("remove bridge {name}"))?;
         if netlink.find_link_index(&name).context(|| format!("look up bridge {name}"))?.is_some() {
-            nft::remove(&self.directories.nft_table())?;
-            docker_firewall::remove(&name);
-            netlink.delete(&name).context(|| format!("remove bridge {name}"))?;
+            // Each removal mostly waits for the kernel, so they overlap.
+            thread::scope(|scope| {
+                let table = scope.spawn(|| nft::remove(&self.directories.nft_table()));
+                docker_firewall::remove(&name);
+                netlink.delete(&name).context(|| format!("remove bridge {name}"))?;
+                table.join().unwrap_or_else(|panic| resume_unwind(panic))
+            })?;
         }
         state.bridge = None;
         // Delete the veths that the kernel has not cleaned up yet.

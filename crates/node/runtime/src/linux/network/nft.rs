@@ -2,13 +2,9 @@
 //!
 //! A missing `nft` is reported as `Error::Unsupported`, so that callers can still start Pods.
 
-use std::{
-    io::Write,
-    os::unix::process::CommandExt,
-    process::{Command, Stdio},
-};
+use std::{io::Write, process::Stdio};
 
-use crate::{Error, bridge_netns, host::programs::search_path};
+use crate::{Error, bridge_netns, host::programs::build_command};
 
 /// Looked up in `PATH` and `SBIN_PATH`.
 const PROGRAM: &str = "nft";
@@ -43,17 +39,14 @@ pub fn remove(table: &str) -> Result<(), Error> {
 }
 
 fn run_with(program: &str, script: &str) -> Result<(), Error> {
-    let mut command = Command::new(program);
-    command
-        .args(["-f", "-"])
-        .env("PATH", search_path())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped());
-    // Use a separate process group, so that Ctrl-C does not interrupt network teardown.
-    command.process_group(0);
-    let start = || command.spawn();
-    let child = bridge_netns::run(start);
+    let child = build_command(program).and_then(|mut command| {
+        command
+            .args(["-f", "-"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        bridge_netns::run(|| command.spawn())
+    });
     let mut child = match child {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return Err(Error::Unsupported(
