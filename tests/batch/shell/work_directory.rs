@@ -13,6 +13,12 @@ fn every_item_starts_with_the_unchanged_upload(account: Account) {
 }
 
 #[host_test(Root)]
+fn later_pods_reuse_what_no_item_has_touched(account: Account) {
+    Shell::with_busybox(account)
+        .check(include_str!("work_directory/later_pods_reuse_what_no_item_has_touched.bash"));
+}
+
+#[host_test(Root)]
 fn items_share_a_cache_and_use_linked_data_in_place(account: Account) {
     Shell::with_busybox(account).check(include_str!(
         "work_directory/items_share_a_cache_and_use_linked_data_in_place.bash"

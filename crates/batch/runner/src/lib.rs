@@ -38,6 +38,7 @@ use std::{
 };
 
 pub use sys::set_close_on_exec;
+pub use work_directory::CLEAN_MARKER;
 
 /// The first argument that makes the binary a runner. The items' command follows it.
 pub const COMMAND: &str = "item-runner";

@@ -93,6 +93,7 @@ fn run_plan(
             exit.message = message.map(TerminationMessage::take).unwrap_or_default();
         }
     }
+    supervisor.release_directory();
     if let Some(journal) = &mut journal {
         journal.append(&Frame::End)?;
     }

@@ -113,12 +113,13 @@ pub fn describe_uncollected(mut paths: impl Iterator<Item = PathBuf>) -> Option<
     Some(Incident { cause: ExitCause::StrayFiles, fails_item: false, message })
 }
 
-/// Returns whether `entry` is hidden, or is otherwise unlikely to hold results.
-pub fn is_cache(entry: &walkdir::DirEntry) -> bool {
-    let has_marker = || CACHE_MARKERS.iter().any(|name| entry.path().join(name).exists());
-    entry.file_name().as_bytes().starts_with(b".")
-        || CACHE_NAMES.iter().any(|name| entry.file_name() == *name)
-        || (entry.file_type().is_dir() && has_marker())
+/// Returns whether `path` is hidden, or is otherwise unlikely to hold results.
+pub fn is_cache(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default();
+    name.as_bytes().starts_with(b".")
+        || CACHE_NAMES.iter().any(|cache| name == *cache)
+        || (path.symlink_metadata().is_ok_and(|found| found.is_dir())
+            && CACHE_MARKERS.iter().any(|marker| path.join(marker).exists()))
 }
 
 /// Returns whether programs use `directory` for files that they do not expect to keep.

@@ -160,6 +160,15 @@ impl<'a> Supervisor<'a> {
         Ok(!self.is_stopping() && !self.has_leftovers)
     }
 
+    /// Lets the Job's next Pod use the working directory, unless a process could still change it.
+    pub fn release_directory(&mut self) {
+        let may_release = !self.has_leftovers && !self.is_stopping();
+        if let Some(directory) = self.work_directory.as_mut().filter(|_| may_release) {
+            // After an error, the agent removes the directory.
+            let _ = directory.leave_clean();
+        }
+    }
+
     /// Returns the agent's current instructions.
     pub fn read_control(&mut self) -> io::Result<&Control> {
         self.control.refresh()?;
@@ -245,7 +254,7 @@ impl<'a> Supervisor<'a> {
         // If the shim has died, the agent considers the item lost and would not answer a request to
         // store its files.
         let is_orphaned = self.stop_signal == Some(HostProcess::ORPHANED_SIGNAL as i32);
-        let uncollected = match &self.work_directory {
+        let uncollected = match &mut self.work_directory {
             Some(directory) if !is_orphaned => {
                 directory.collect(&mut exit, &self.command.list_relocated(self.plan, item))?
             }

@@ -4,17 +4,22 @@
 
 use std::{
     collections::HashMap,
+    ffi::{OsStr, OsString},
     fs::{self, DirBuilder, File},
     io,
-    os::unix::fs::{DirBuilderExt, MetadataExt, symlink},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{DirBuilderExt, MetadataExt, symlink},
+    },
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use piecework_fs::remove_own_tree;
-use piecework_runtime::full_disk;
+use piecework_runtime::{full_disk, host::process::boot_id};
 use piecework_snapshot::{Bundle, Matches, Patterns, Stamp, relocation::Relocation};
 use rustix::{
+    fs::{AtFlags, Dir, statat},
     process::geteuid,
     time::{ClockId, clock_gettime},
 };
@@ -29,6 +34,10 @@ use crate::{
     stray_files,
 };
 
+/// A file beside a working directory that has nothing but unchanged parts of the upload. It holds the
+/// boot ID, because the directory is not synced.
+pub const CLEAN_MARKER: &str = ".clean";
+
 /// The directory that the items of a container use in turn.
 pub struct WorkDirectory<'a> {
     path: &'a Path,
@@ -40,8 +49,22 @@ pub struct WorkDirectory<'a> {
     outbox: Option<Outbox>,
     /// The number of the current item's request to store its files.
     request: u32,
-    /// The entries as the current item found them, by absolute path.
-    pristine: HashMap<PathBuf, Stamp>,
+    /// The entries as the current item found them.
+    pristine: Stamps,
+    /// What the last item has left, once it has ended.
+    changes: Option<Changes>,
+}
+
+/// Stamps by absolute path. A `PathBuf` would be hashed by component, which takes as long as `stat`.
+type Stamps = HashMap<OsString, Stamp>;
+
+/// The differences between the directory and its pristine state.
+#[derive(Default)]
+struct Changes {
+    /// The new and changed entries, without the contents of directories among them.
+    changed: Vec<PathBuf>,
+    /// The entries that the next item can use as they are.
+    intact: Stamps,
 }
 
 impl<'a> WorkDirectory<'a> {
@@ -67,7 +90,8 @@ impl<'a> WorkDirectory<'a> {
             patterns: Patterns::new(&plan.patterns).map_err(io::Error::other)?,
             outbox: (!plan.patterns.is_empty()).then(|| Outbox::open(files)).transpose()?,
             request: plan.restart,
-            pristine: HashMap::new(),
+            pristine: adopt_if_clean(parent, &plan.directory)?,
+            changes: None,
         })
     }
 
@@ -77,13 +101,13 @@ impl<'a> WorkDirectory<'a> {
         self.remove_changes()?;
         let kept = self.pristine.len();
         fs::create_dir_all(self.path).map_err(add_path(self.path))?;
-        self.pristine.insert(self.path.to_owned(), read_stamp(self.path)?);
+        self.pristine.insert(self.path.into(), read_stamp(self.path)?);
         if let Some(upload) = &self.upload {
             for (index, entry) in upload.entries().iter().enumerate() {
                 let path = self.path.join(&entry.path);
-                if !self.pristine.contains_key(&path) {
+                if !self.pristine.contains_key(path.as_os_str()) {
                     upload.extract(index, &path).map_err(add_path(&path))?;
-                    self.pristine.insert(path.clone(), read_stamp(&path)?);
+                    self.pristine.insert(path.clone().into(), read_stamp(&path)?);
                 }
             }
             self.create_links()?;
@@ -117,46 +141,77 @@ impl<'a> WorkDirectory<'a> {
     fn create_links(&mut self) -> io::Result<()> {
         for (link, target) in &self.relocation.links {
             let path = self.path.join(link);
-            if !self.pristine.contains_key(&path) {
+            if !self.pristine.contains_key(path.as_os_str()) {
                 symlink(target, &path).map_err(add_path(&path))?;
-                self.pristine.insert(path.clone(), read_stamp(&path)?);
+                self.pristine.insert(path.clone().into(), read_stamp(&path)?);
             }
         }
         Ok(())
     }
 
+    /// Prepares the directory for the runner of another Pod.
+    pub fn leave_clean(&mut self) -> io::Result<()> {
+        if self.upload.is_none() {
+            return Ok(());
+        }
+        self.remove_changes()?;
+        fs::write(self.parent.join(CLEAN_MARKER), boot_id())
+    }
+
     fn remove_changes(&mut self) -> io::Result<()> {
-        let previous = std::mem::take(&mut self.pristine);
+        let Changes { changed, intact } =
+            self.changes.take().map_or_else(|| self.find_changes(), Ok)?;
+        self.pristine = intact;
+        changed.iter().try_for_each(|path| remove_own_tree(path))
+    }
+
+    /// Examines every entry. This is all that an item costs for the files that it has not touched.
+    fn find_changes(&self) -> io::Result<Changes> {
+        let intact = Stamps::with_capacity(self.pristine.len());
+        let mut changes = Changes { intact, ..Changes::default() };
         let mut pending = vec![self.parent.to_owned()];
         while let Some(directory) = pending.pop() {
-            for entry in fs::read_dir(&directory).map_err(add_path(&directory))? {
-                let path = entry?.path();
-                let now = read_stamp(&path)?;
-                let is_directory = now.mode & libc::S_IFMT == libc::S_IFDIR;
-                if previous.get(&path).is_some_and(|old| is_unchanged(old, &now)) {
-                    pending.extend(is_directory.then(|| path.clone()));
-                    self.pristine.insert(path, now);
-                } else {
-                    remove_own_tree(&path)?;
+            for (path, now) in list_stamps(&directory).map_err(add_path(&directory))? {
+                if !self.pristine.get(path.as_os_str()).is_some_and(|old| is_unchanged(old, &now)) {
+                    changes.changed.push(path);
+                    continue;
                 }
+                pending.extend((now.mode & libc::S_IFMT == libc::S_IFDIR).then(|| path.clone()));
+                changes.intact.insert(path.into(), now);
             }
         }
-        Ok(())
+        changes.changed.sort();
+        Ok(changes)
     }
 
     /// Has the finished item's files stored, and returns what is missing or left behind.
     /// `relocated` are the paths that the caller gave as absolute ones.
-    pub fn collect(&self, exit: &mut ItemExit, relocated: &[PathBuf]) -> io::Result<Vec<Incident>> {
+    pub fn collect(
+        &mut self,
+        exit: &mut ItemExit,
+        relocated: &[PathBuf],
+    ) -> io::Result<Vec<Incident>> {
         let mut incidents = Vec::new();
         if let Some(outbox) = &self.outbox {
             incidents = self.store(outbox, exit)?;
             outbox.set_pending(PendingItem::default())?;
         }
-        incidents
-            .extend(stray_files::describe_uncollected(self.list_uncollected(self.path.into())));
+        // An error here must not cost the item's result. The next reset reports it.
+        self.changes = self.find_changes().ok();
+        let everything = [self.path.to_owned()];
+        let changed = self.changes.as_ref().map_or(&everything[..], |changes| &changes.changed);
+        let tops = changed.iter().filter(|path| self.may_hold_results(path));
+        let uncollected = tops.flat_map(|top| self.list_uncollected(top.clone()));
+        incidents.extend(stray_files::describe_uncollected(uncollected));
         incidents.extend(self.check_relocated(relocated));
         incidents.extend(self.check_parent());
         Ok(incidents)
+    }
+
+    /// Returns whether `path` is in the item's directory, and neither a link nor part of a cache.
+    fn may_hold_results(&self, path: &Path) -> bool {
+        let mut inside = path.ancestors().take_while(|ancestor| *ancestor != self.path);
+        path.starts_with(self.path) && !path.is_symlink() && !inside.any(stray_files::is_cache)
     }
 
     /// Fails an item that wrote to a relocated path which no pattern collects. The caller expects
@@ -174,8 +229,8 @@ impl<'a> WorkDirectory<'a> {
     /// Fails an item that wrote to `..`, from where no pattern can collect.
     fn check_parent(&self) -> Option<Incident> {
         let mut entries = WalkDir::new(self.parent).min_depth(1).max_depth(1).into_iter().flatten();
-        let stray =
-            entries.find(|entry| entry.path() != self.path && !stray_files::is_cache(entry))?;
+        let stray = entries
+            .find(|entry| entry.path() != self.path && !stray_files::is_cache(entry.path()))?;
         let message = format!(
             "{:?} is outside the item's directory and is discarded; write it inside, or upload the \
              parent directory",
@@ -190,7 +245,9 @@ impl<'a> WorkDirectory<'a> {
             fail(ExitCause::FilesNotStored, format!("the item's files were not stored: {reason}"))
         };
         let mut is_changed = |path: &Path, now: &Stamp| {
-            self.pristine.get(&self.path.join(path)).is_none_or(|old| !is_unchanged(old, now))
+            self.pristine
+                .get(self.path.join(path).as_os_str())
+                .is_none_or(|old| !is_unchanged(old, now))
         };
         let Matches { selection, unmatched } =
             match self.patterns.select(self.path, &mut is_changed) {
@@ -233,14 +290,14 @@ impl<'a> WorkDirectory<'a> {
         let is_written = |entry: &DirEntry| {
             let summarize = |stamp: Stamp| (stamp.size, stamp.mtime);
             entry.file_type().is_file()
-                && self.pristine.get(entry.path()).copied().map(summarize)
+                && self.pristine.get(entry.path().as_os_str()).copied().map(summarize)
                     != read_stamp(entry.path()).ok().map(summarize)
         };
         // Resolve symbolic links, because `pristine` is keyed by real paths.
         let resolved = top.canonicalize().ok().filter(|real| real.starts_with(self.path));
         let entries = WalkDir::new(resolved.unwrap_or(top)).into_iter();
         let candidates = entries
-            .filter_entry(|entry| entry.depth() == 0 || !stray_files::is_cache(entry))
+            .filter_entry(|entry| entry.depth() == 0 || !stray_files::is_cache(entry.path()))
             .flatten();
         candidates.filter(is_written).filter_map(|entry| {
             let path = entry.path().strip_prefix(self.path).ok()?;
@@ -266,6 +323,36 @@ fn wait_for_next_tick() {
         #[allow(clippy::disallowed_methods)] // No event announces the tick.
         std::thread::sleep(Duration::from_millis(1));
     }
+}
+
+/// Returns the stamps of a directory that an earlier runner has left clean, and otherwise none.
+fn adopt_if_clean(parent: &Path, directory: &Path) -> io::Result<Stamps> {
+    let marker = parent.join(CLEAN_MARKER);
+    let is_regular = marker.symlink_metadata().is_ok_and(|found| found.is_file());
+    let mut stamps = Stamps::new();
+    if !is_regular || boot_id().is_empty() || fs::read(&marker)? != boot_id().as_bytes() {
+        return Ok(stamps);
+    }
+    fs::remove_file(&marker).map_err(add_path(&marker))?;
+    for entry in WalkDir::new(directory).follow_root_links(false).into_iter().flatten() {
+        stamps.insert(entry.path().into(), read_stamp(entry.path())?);
+    }
+    Ok(stamps)
+}
+
+/// Returns the entries of a directory. Relative names spare the kernel a walk of each path.
+fn list_stamps(path: &Path) -> io::Result<Vec<(PathBuf, Stamp)>> {
+    let directory = File::open(path)?;
+    let mut stamps = Vec::new();
+    for entry in Dir::read_from(&directory)? {
+        let entry = entry?;
+        let name = OsStr::from_bytes(entry.file_name().to_bytes());
+        if name != "." && name != ".." {
+            let stat = statat(&directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)?;
+            stamps.push((path.join(name), stat.into()));
+        }
+    }
+    Ok(stamps)
 }
 
 fn read_stamp(path: &Path) -> io::Result<Stamp> {

@@ -70,6 +70,8 @@ pub const CONSUMER_TIMEOUT: Duration = Duration::from_secs(300);
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each of this many bytes of output add a second to [`RECORD_TIMEOUT`].
 pub const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 100 << 10;
+/// How long the working directory of a finished Pod is kept for the next Pod of its Job.
+pub const SPARE_DIRECTORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default limit for the compressed log of a command, in bytes. Its records have all output.
 pub const MAX_COMMAND_LOG_BYTES: u64 = 20 << 20;
 /// The size in bytes at which no further item is added to a history report.

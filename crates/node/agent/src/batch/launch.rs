@@ -35,6 +35,7 @@ use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 use super::{
     files::{
         item_cache::CacheOwner,
+        spare,
         upload::{self, UploadError},
     },
     history::job_pod::find_command_container,
@@ -234,8 +235,10 @@ async fn add_item_files(
     let uid = spec.sandbox.clone();
     let account = account.cloned();
     let is_host = spec.host.is_some();
+    let spare_prefix = spare::build_prefix(pod);
     let create = move || -> io::Result<PathBuf> {
         handover::create_files(&paths.batch(&uid))?;
+        spare_prefix.inspect(|prefix| spare::take(&paths, prefix, &uid));
         if is_host {
             return host_directory::reserve(&paths.volumes(&uid), account);
         }

@@ -14,8 +14,8 @@ use piecework_runtime::account::{PodAccount, run_as};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
-/// The names of volumes have no dots.
-const RECORD_FILE: &str = "host-directory.json";
+/// The record in a Pod's directory of volumes, whose names have no dots.
+pub const RECORD_FILE: &str = "host-directory.json";
 
 /// A reserved directory.
 #[derive(Serialize, Deserialize)]

@@ -5,7 +5,7 @@
 
 use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{FutureExt, future::OptionFuture};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use piecework_client::{clock_jump::CLOCK_CHECK_INTERVAL, error_log::format_api_error};
@@ -20,7 +20,7 @@ use super::{
     volume_refresh,
 };
 use crate::{
-    batch::files::{outbox, upload},
+    batch::files::{outbox, spare::SpareDirectory, upload},
     context::events,
     images::stop_signal::{self, SIGKILL},
     limits::TERMINAL_STATUS_WATCH_TIMEOUT,
@@ -243,7 +243,17 @@ impl Worker {
             (PodAction::RemoveSandbox, _) => {
                 self.observed.apply(Observation::SandboxRemoving);
                 self.volumes.mark_removed();
-                self.spawn_critical(async move { sandbox::remove(&context, &uid).await });
+                let has_exited = self.observed.live_attempts().next().is_none();
+                let spare =
+                    has_exited.then(|| SpareDirectory::find(&context.paths, &uid)).flatten();
+                if let Some(spare) = spare.clone() {
+                    let expiry = spare.expire(self.is_exiting.subscribe());
+                    self.critical.spawn(expiry.map(|()| Completion::Nothing));
+                }
+                self.spawn_critical(async move {
+                    OptionFuture::from(spare.map(SpareDirectory::offer)).await;
+                    sandbox::remove(&context, &uid).await
+                });
             }
             (PodAction::Discard, _) => {
                 // Mark it now so that `step` does not repeat it. `run` still waits for the task.

@@ -5,6 +5,7 @@
 pub mod item_cache;
 pub mod outbox;
 pub mod salvage;
+pub mod spare;
 pub mod upload;
 pub mod upload_cache;
 

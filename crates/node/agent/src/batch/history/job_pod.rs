@@ -71,7 +71,8 @@ pub fn find_job_uid(pod: &Pod) -> Option<&str> {
     find_controller_uid(pod).or_else(parent)
 }
 
-fn find_controller_uid(pod: &Pod) -> Option<&str> {
+/// Returns the UID of the Job whose template the Pod was made from.
+pub fn find_controller_uid(pod: &Pod) -> Option<&str> {
     let owners = pod.metadata.owner_references.as_deref().unwrap_or_default();
     // The Job may adopt an orphaned batch again, and could not count its items without progress.
     if owners.is_empty() && is_batch(pod) {
