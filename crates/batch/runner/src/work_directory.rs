@@ -17,7 +17,7 @@ use std::{
 
 use piecework_fs::remove_own_tree;
 use piecework_runtime::{full_disk, host::process::boot_id};
-use piecework_snapshot::{Bundle, Matches, Patterns, Stamp, relocation::Relocation};
+use piecework_snapshot::{Bundle, Kind, Matches, Patterns, Stamp, relocation::Relocation};
 use rustix::{
     fs::{AtFlags, Dir, statat},
     process::geteuid,
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// A file beside a working directory that has nothing but unchanged parts of the upload. It holds the
-/// boot ID, because the directory is not synced.
+/// boot ID, because the directory is not synced, and the latest ctime of those parts.
 pub const CLEAN_MARKER: &str = ".clean";
 
 /// The directory that the items of a container use in turn.
@@ -82,7 +82,7 @@ impl<'a> WorkDirectory<'a> {
         }
         let upload = files.locate(UPLOAD_FILE);
         let open_upload = || File::open(&upload).and_then(Bundle::open).map_err(add_path(&upload));
-        Ok(Self {
+        let mut directory = Self {
             path: &plan.directory,
             parent,
             relocation,
@@ -90,9 +90,38 @@ impl<'a> WorkDirectory<'a> {
             patterns: Patterns::new(&plan.patterns).map_err(io::Error::other)?,
             outbox: (!plan.patterns.is_empty()).then(|| Outbox::open(files)).transpose()?,
             request: plan.restart,
-            pristine: adopt_if_clean(parent, &plan.directory)?,
+            pristine: Stamps::new(),
             changes: None,
-        })
+        };
+        directory.adopt_clean_entries();
+        Ok(directory)
+    }
+
+    /// Takes over the uploaded entries that an earlier runner has left, unless they have changed
+    /// since. The first reset removes everything else.
+    fn adopt_clean_entries(&mut self) -> Option<()> {
+        let marker = self.parent.join(CLEAN_MARKER);
+        marker.symlink_metadata().ok().filter(fs::Metadata::is_file)?;
+        let text = fs::read_to_string(marker).ok()?;
+        let (_, ctime) = text.split_once(' ').filter(|(boot, _)| *boot == boot_id())?;
+        let newest: i64 = ctime.parse().ok().filter(|_| !boot_id().is_empty())?;
+        self.pristine.insert(self.path.into(), read_stamp(self.path).ok().filter(is_directory)?);
+        for entry in self.upload.as_ref()?.entries() {
+            let path = self.path.join(&entry.path);
+            let is_intact = |now: &Stamp| match entry.kind {
+                Kind::Directory => now.mode == libc::S_IFDIR | entry.mode | 0o700,
+                _ => !is_directory(now) && now.ctime <= newest,
+            };
+            self.pristine
+                .extend(read_stamp(&path).ok().filter(is_intact).map(|now| (path.into(), now)));
+        }
+        Some(())
+    }
+
+    /// Returns the latest time at which an uploaded file was copied, in nanoseconds since 1970.
+    fn find_pristine_ctime(&self) -> i64 {
+        let files = self.pristine.values().filter(|old| !is_directory(old));
+        files.map(|old| old.ctime).max().unwrap_or(i64::MIN)
     }
 
     /// Makes the directory equal to the upload, and enters it. Only what differs is copied.
@@ -120,9 +149,7 @@ impl<'a> WorkDirectory<'a> {
             let _ = fs::create_dir_all(self.path.join(directory));
         }
         if let Some(outbox) = &self.outbox {
-            let files =
-                self.pristine.values().filter(|old| old.mode & libc::S_IFMT != libc::S_IFDIR);
-            let pristine_ctime = files.map(|old| old.ctime).max().unwrap_or(i64::MIN);
+            let pristine_ctime = self.find_pristine_ctime();
             outbox.set_pending(PendingItem { number: self.request, pristine_ctime })?;
         }
         std::env::set_current_dir(self.path).map_err(add_path(self.path))
@@ -155,7 +182,8 @@ impl<'a> WorkDirectory<'a> {
             return Ok(());
         }
         self.remove_changes()?;
-        fs::write(self.parent.join(CLEAN_MARKER), boot_id())
+        let text = format!("{} {}", boot_id(), self.find_pristine_ctime());
+        fs::write(self.parent.join(CLEAN_MARKER), text)
     }
 
     fn remove_changes(&mut self) -> io::Result<()> {
@@ -176,7 +204,7 @@ impl<'a> WorkDirectory<'a> {
                     changes.changed.push(path);
                     continue;
                 }
-                pending.extend((now.mode & libc::S_IFMT == libc::S_IFDIR).then(|| path.clone()));
+                pending.extend(is_directory(&now).then(|| path.clone()));
                 changes.intact.insert(path.into(), now);
             }
         }
@@ -308,7 +336,11 @@ impl<'a> WorkDirectory<'a> {
 
 /// Compares two stamps. A directory is unchanged if its mode is, whatever happened to its contents.
 fn is_unchanged(old: &Stamp, now: &Stamp) -> bool {
-    old == now || (now.mode & libc::S_IFMT == libc::S_IFDIR && old.mode == now.mode)
+    old == now || (is_directory(now) && old.mode == now.mode)
+}
+
+fn is_directory(stamp: &Stamp) -> bool {
+    stamp.mode & libc::S_IFMT == libc::S_IFDIR
 }
 
 /// Waits until a change gets a later ctime than all earlier ones. File times come from the coarse
@@ -323,21 +355,6 @@ fn wait_for_next_tick() {
         #[allow(clippy::disallowed_methods)] // No event announces the tick.
         std::thread::sleep(Duration::from_millis(1));
     }
-}
-
-/// Returns the stamps of a directory that an earlier runner has left clean, and otherwise none.
-fn adopt_if_clean(parent: &Path, directory: &Path) -> io::Result<Stamps> {
-    let marker = parent.join(CLEAN_MARKER);
-    let is_regular = marker.symlink_metadata().is_ok_and(|found| found.is_file());
-    let mut stamps = Stamps::new();
-    if !is_regular || boot_id().is_empty() || fs::read(&marker)? != boot_id().as_bytes() {
-        return Ok(stamps);
-    }
-    fs::remove_file(&marker).map_err(add_path(&marker))?;
-    for entry in WalkDir::new(directory).follow_root_links(false).into_iter().flatten() {
-        stamps.insert(entry.path().into(), read_stamp(entry.path())?);
-    }
-    Ok(stamps)
 }
 
 /// Returns the entries of a directory. Relative names spare the kernel a walk of each path.

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use piecework_client::{clock_jump::CLOCK_CHECK_INTERVAL, error_log::format_api_error};
 use piecework_runtime::Error;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 
 use super::{
     Worker, api_writes,
@@ -246,12 +246,15 @@ impl Worker {
                 let has_exited = self.observed.live_attempts().next().is_none();
                 let spare =
                     has_exited.then(|| SpareDirectory::find(&context.paths, &uid)).flatten();
-                if let Some(spare) = spare.clone() {
-                    let expiry = spare.expire(self.is_exiting.subscribe());
-                    self.critical.spawn(expiry.map(|()| Completion::Nothing));
+                let mut has_moved = None;
+                if let Some(spare) = spare {
+                    let (moved, receiver) = oneshot::channel();
+                    let offer = spare.offer(moved, self.is_exiting.subscribe());
+                    self.critical.spawn(offer.map(|()| Completion::Nothing));
+                    has_moved = Some(receiver);
                 }
                 self.spawn_critical(async move {
-                    OptionFuture::from(spare.map(SpareDirectory::offer)).await;
+                    OptionFuture::from(has_moved).await;
                     sandbox::remove(&context, &uid).await
                 });
             }

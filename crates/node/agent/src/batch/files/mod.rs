@@ -31,7 +31,11 @@ use crate::{
 pub async fn remove_unused(context: &Context, namespace: Option<String>) {
     let uploads = context.uploads.clone();
     let caches = context.item_caches.clone();
+    let paths = context.paths.clone();
     let remove = move || {
+        if namespace.is_none() {
+            spare::remove_all(&paths);
+        }
         uploads.trim(0, namespace.as_deref());
         caches.remove_unused(namespace.as_deref());
     };
