@@ -44,6 +44,8 @@ use crate::{
 
 /// Stores the chosen subnet, so that it stays the same across restarts.
 const RECORD: &str = "network.json";
+/// Exists while the bridge and its rules are being removed, so that an interrupted removal is repeated.
+const TEARDOWN_MARKER: &str = "removing-network";
 /// Controls whether bridged packets traverse netfilter. Provided by `br_netfilter`, which Docker
 /// loads.
 const BRIDGE_NF_SYSCTL: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
@@ -401,7 +403,11 @@ impl Network {
         self.remove_filter()?;
         let name = self.directories.bridge();
         let mut netlink = Netlink::open().context(|| format!("remove bridge {name}"))?;
-        if netlink.find_link_index(&name).context(|| format!("look up bridge {name}"))?.is_some() {
+        let bridge = netlink.find_link_index(&name).context(|| format!("look up bridge {name}"))?;
+        let marker = self.directories.root().join(TEARDOWN_MARKER);
+        if bridge.is_some() || marker.exists() {
+            // A full disk must not prevent the removal.
+            let _ = fs::write(&marker, "");
             // Each removal mostly waits for the kernel, so they overlap.
             thread::scope(|scope| {
                 let table = scope.spawn(|| nft::remove(&self.directories.nft_table()));
@@ -409,6 +415,7 @@ impl Network {
                 netlink.delete(&name).context(|| format!("remove bridge {name}"))?;
                 table.join().unwrap_or_else(|panic| resume_unwind(panic))
             })?;
+            let _ = fs::remove_file(marker);
         }
         state.bridge = None;
         // Delete the veths that the kernel has not cleaned up yet.
