@@ -26,8 +26,8 @@ use crate::{
     sql::{Json, Params, Row},
 };
 
-/// Version 2 differs from 1 only in that its outputs can have multiline records.
-pub(crate) const SCHEMA_VERSION: i64 = 2;
+/// The versions differ only in their outputs: 2 adds multiline records, and 3 raw ones.
+pub(crate) const SCHEMA_VERSION: i64 = 3;
 /// How long to wait for another process to finish its transaction.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint, which blocks writers, waits for readers.
@@ -127,7 +127,7 @@ impl Connection {
         cache_statements(&sqlite)?;
         match sqlite.query_row("PRAGMA user_version", [], |row| row.get(0))? {
             SCHEMA_VERSION => {}
-            1 => {
+            1..SCHEMA_VERSION => {
                 // The archive must stay readable on a full disk. The next connection tries again.
                 if let Err(error) = sqlite.pragma_update(None, "user_version", SCHEMA_VERSION) {
                     tracing::warn!(%error, "failed to update the version of the history archive");

@@ -118,9 +118,12 @@ impl SharedStorage {
             db.execute("INSERT INTO settings VALUES (?, '{}')", [SCHEMA_VERSION])?;
         }
         let version: i64 = db.query_value("SELECT version FROM settings", [])?;
-        if version != SCHEMA_VERSION {
+        if version > SCHEMA_VERSION {
             let message = format!("the database has format version {version}; upgrade piecework");
             return Err(Error::Invalid(message));
+        }
+        if version < SCHEMA_VERSION {
+            db.execute("UPDATE settings SET version = ?", [SCHEMA_VERSION])?;
         }
         let id: String = db.query_value("SELECT id FROM archive", [])?;
         let outputs = self.locate(&id);

@@ -63,18 +63,20 @@ fn reads_and_extends_version_1() {
     assert_eq!(list_uids(&archive, &Scope::ALL).len(), 3);
     assert_eq!(archive.damage_notice(), None);
     let version = archive.database.read(|db| db.query_value::<i64>("PRAGMA user_version", []));
-    assert_eq!(version.unwrap(), 2);
+    assert_eq!(version.unwrap(), connection::SCHEMA_VERSION);
 }
 
 #[test]
-fn reads_multiline_records_of_version_2() {
-    let directory = tempfile::tempdir().unwrap();
-    copy_tree(&locate_sample(2), directory.path());
-    let archive = Archive::open(directory.path(), Retention::default());
-    let uid = record(&archive, "sample").metadata.uid;
-    let entries = archive.list_attempts(&uid, &AttemptQuery::default()).unwrap().items;
-    let (_, frames) = archive.open_output(&uid, &entries[0].attempt.id()).unwrap();
-    assert_eq!(std::io::read_to_string(TextReader::new(frames).unwrap()).unwrap(), "1\n2\n3\n");
+fn reads_the_multiline_records_of_each_version() {
+    for version in [2, 3] {
+        let directory = tempfile::tempdir().unwrap();
+        copy_tree(&locate_sample(version), directory.path());
+        let archive = Archive::open(directory.path(), Retention::default());
+        let uid = record(&archive, "sample").metadata.uid;
+        let entries = archive.list_attempts(&uid, &AttemptQuery::default()).unwrap().items;
+        let (_, frames) = archive.open_output(&uid, &entries[0].attempt.id()).unwrap();
+        assert_eq!(std::io::read_to_string(TextReader::new(frames).unwrap()).unwrap(), "1\n2\n3\n");
+    }
 }
 
 #[test]
