@@ -12,7 +12,7 @@ fn every_item_starts_with_the_unchanged_upload(account: Account) {
         .check(include_str!("work_directory/every_item_starts_with_the_unchanged_upload.bash"));
 }
 
-#[host_test(Root)]
+#[host_test(Root, Program("/usr/bin/python3"))]
 fn later_pods_reuse_what_no_item_has_touched(account: Account) {
     Shell::with_busybox(account)
         .check(include_str!("work_directory/later_pods_reuse_what_no_item_has_touched.bash"));

@@ -15,6 +15,7 @@
 mod command;
 mod container_files;
 pub mod control;
+mod directory_attributes;
 mod disk_blame;
 pub mod exit;
 pub mod handover;

@@ -17,9 +17,11 @@ use std::{
 
 use piecework_fs::remove_own_tree;
 use piecework_runtime::{full_disk, host::process::boot_id};
-use piecework_snapshot::{Bundle, Kind, Matches, Patterns, Stamp, relocation::Relocation};
+use piecework_snapshot::{
+    Bundle, Kind, Matches, Patterns, Stamp, relocation::Relocation, set_attributes,
+};
 use rustix::{
-    fs::{AtFlags, Dir, statat},
+    fs::{AtFlags, CWD, Dir, Timespec, Timestamps, UTIME_NOW, statat, utimensat},
     process::geteuid,
     time::{ClockId, clock_gettime},
 };
@@ -28,6 +30,7 @@ use walkdir::{DirEntry, WalkDir};
 use crate::{
     add_path,
     container_files::PassedFiles,
+    directory_attributes::DirectoryAttributes,
     exit::{ExitCause, Incident, ItemExit},
     handover::{Outbox, PendingItem, Response},
     plan::{PlannedFiles, UPLOAD_FILE},
@@ -51,6 +54,8 @@ pub struct WorkDirectory<'a> {
     request: u32,
     /// The entries as the current item found them.
     pristine: Stamps,
+    /// Those of a new directory, from the first reset on.
+    attributes: Option<DirectoryAttributes>,
     /// What the last item has left, once it has ended.
     changes: Option<Changes>,
 }
@@ -91,6 +96,7 @@ impl<'a> WorkDirectory<'a> {
             outbox: (!plan.patterns.is_empty()).then(|| Outbox::open(files)).transpose()?,
             request: plan.restart,
             pristine: Stamps::new(),
+            attributes: None,
             changes: None,
         };
         directory.adopt_clean_entries();
@@ -130,7 +136,10 @@ impl<'a> WorkDirectory<'a> {
         self.remove_changes()?;
         let kept = self.pristine.len();
         fs::create_dir_all(self.path).map_err(add_path(self.path))?;
-        self.pristine.insert(self.path.into(), read_stamp(self.path)?);
+        if self.attributes.is_none() {
+            self.attributes =
+                Some(DirectoryAttributes::read(self.path).map_err(add_path(self.path))?);
+        }
         if let Some(upload) = &self.upload {
             for (index, entry) in upload.entries().iter().enumerate() {
                 let path = self.path.join(&entry.path);
@@ -148,11 +157,29 @@ impl<'a> WorkDirectory<'a> {
             // If an uploaded file is in the way, the item may replace it.
             let _ = fs::create_dir_all(self.path.join(directory));
         }
+        self.reset_directories()?;
         if let Some(outbox) = &self.outbox {
             let pristine_ctime = self.find_pristine_ctime();
             outbox.set_pending(PendingItem { number: self.request, pristine_ctime })?;
         }
         std::env::set_current_dir(self.path).map_err(add_path(self.path))
+    }
+
+    /// Restores the times of the directories, which change with their contents.
+    fn reset_directories(&mut self) -> io::Result<()> {
+        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+        let times = Timestamps { last_access: now, last_modification: now };
+        utimensat(CWD, self.path, &times, AtFlags::empty())?;
+        self.pristine.insert(self.path.into(), read_stamp(self.path)?);
+        let entries = self.upload.iter().flat_map(Bundle::entries);
+        for entry in entries.filter(|entry| matches!(entry.kind, Kind::Directory)) {
+            let path = self.path.join(&entry.path);
+            if read_stamp(&path)?.mtime != entry.mtime {
+                set_attributes(&path, entry).map_err(add_path(&path))?;
+            }
+            self.pristine.insert(path.clone().into(), read_stamp(&path)?);
+        }
+        Ok(())
     }
 
     /// Describes a link whose target this node lacks. A program could mistake that for having no
@@ -200,7 +227,7 @@ impl<'a> WorkDirectory<'a> {
         let mut pending = vec![self.parent.to_owned()];
         while let Some(directory) = pending.pop() {
             for (path, now) in list_stamps(&directory).map_err(add_path(&directory))? {
-                if !self.pristine.get(path.as_os_str()).is_some_and(|old| is_unchanged(old, &now)) {
+                if !self.is_intact(&path, &now) {
                     changes.changed.push(path);
                     continue;
                 }
@@ -210,6 +237,18 @@ impl<'a> WorkDirectory<'a> {
         }
         changes.changed.sort();
         Ok(changes)
+    }
+
+    fn is_intact(&self, path: &Path, now: &Stamp) -> bool {
+        let Some(old) = self.pristine.get(path.as_os_str()) else { return false };
+        if !is_directory(now) {
+            return old == now;
+        }
+        // The times are not compared, because an item can be faster than their clock.
+        let has_attributes = |new: &DirectoryAttributes| {
+            DirectoryAttributes::read(path).is_ok_and(|found| found == *new)
+        };
+        is_unchanged(old, now) && self.attributes.as_ref().is_none_or(has_attributes)
     }
 
     /// Has the finished item's files stored, and returns what is missing or left behind.

@@ -24,5 +24,6 @@ pub use error::{Error, Result};
 pub use format::{Content, Entry, Kind, Snapshot};
 pub use packing::{Progress, Stored, store, store_bundle, upload};
 pub use patterns::{Matches, Patterns};
+pub use restore::set_attributes;
 pub use scan::{IGNORE_FILE, Scan, is_environment, scan};
 pub use selection::{Selection, SkipReason, Skipped, Stamp};

@@ -233,7 +233,12 @@ pub(crate) fn create(path: &Path, entry: &Entry) -> io::Result<()> {
     }
 }
 
-pub(crate) fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
+/// Gives `path` the permissions and time of `entry`. A directory stays open to its owner. Blocks.
+///
+/// # Errors
+///
+/// Fails if `path` is missing or belongs to another user.
+pub fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
     match entry.kind {
         Kind::Directory => fs::set_permissions(path, Permissions::from_mode(entry.mode | 0o700))?,
         Kind::File(_) => fs::set_permissions(path, Permissions::from_mode(entry.mode))?,
