@@ -29,7 +29,7 @@ address = {address:?}
             directory.join("containerd-root"),
             directory.join("containerd-state")
         );
-        fs::write(&config, text).unwrap();
+        fs::write(&config, text).expect("the directory is writable");
         let process = Command::new("containerd")
             .arg("-c")
             .arg(&config)
@@ -37,9 +37,9 @@ address = {address:?}
             .stderr(Stdio::piped())
             .spawn();
         let mut process = process.expect("containerd is not installed: run scripts/setup bench");
-        let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
+        let mut lines = BufReader::new(process.stderr.take().expect("stderr is piped")).lines();
         assert!(
-            lines.by_ref().any(|line| line.unwrap().contains("successfully booted")),
+            lines.by_ref().any(|line| line.is_ok_and(|line| line.contains("successfully booted"))),
             "containerd failed to start"
         );
         std::thread::spawn(move || lines.for_each(drop));
