@@ -1,6 +1,6 @@
 //! Measures `piecework run --image` against Podman and containerd, from start to exit.
 
-use std::{fs, path::Path, process::Stdio};
+use std::{fs, os::unix::fs::symlink, path::Path, process::Stdio};
 
 use anyhow::ensure;
 use piecework_fixture::{kubernetes::Process, repository};
@@ -36,8 +36,10 @@ pub(super) async fn measure_start(testbed: &Testbed, side: Side) -> anyhow::Resu
             command
         }
         Side::Reference => {
-            let mut pull = podman.build_command(&["pull", "--quiet", "oci:."]);
-            let id = read_stdout(pull.current_dir(testbed.busybox_layout().await?)).await?;
+            // Podman names the image after its path, which therefore must be a valid name.
+            symlink(testbed.busybox_layout().await?, directory.path().join("busybox"))?;
+            let mut pull = podman.build_command(&["pull", "--quiet", "oci:busybox"]);
+            let id = read_stdout(pull.current_dir(directory.path())).await?;
             podman.build_run_command(&[id.trim()])
         }
     };
