@@ -262,13 +262,16 @@ fn submit_and_rerun_use_the_local_server() {
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "batch");
     let list_inputs = || kubectl.ok(&["get", "cm", "-l", "piecework.dev/inputs", "-o", "name"]);
     workspace.write("lines", "a\nb\n");
-    workspace.write("a", "first\n");
+    // The Job keeps its name only while it runs, so the first item waits for this pipe.
+    let pipe = workspace.path("work/a");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let submit = "submit -n batch --name cat --here --each-line lines";
     let (_, err) = workspace.expect(2, &format!("{submit} --host -- cat"));
     assert!(err.contains("--allow-host-processes"), "{err}");
     let (out, err) = workspace.expect(0, &format!("{submit} --image busybox -- cat"));
     assert!(out == "cat\n" && err.contains(&server.url), "{out}{err}");
     workspace.expect(2, &format!("{submit} --image busybox -- cat"));
+    fs::write(pipe, "first\n").unwrap();
     assert_eq!(list_inputs().lines().count(), 1);
     assert_eq!(workspace.expect(0, "run --image busybox -- echo beside").0, "beside\n");
 
