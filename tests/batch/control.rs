@@ -11,8 +11,8 @@ use nix::{
     unistd::Pid,
 };
 use piecework_fixture::{
-    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
-    text,
+    Kubectl, Server, binary_path, eventually, import_busybox, job, newest_kubectl,
+    objects::wait_for_record, text,
 };
 use piecework_harness::{host_test, smoke_test};
 use tempfile::TempDir;
@@ -113,6 +113,11 @@ fn why_explains_waiting_jobs() {
         w.k.apply(&(job(name, "", "Never", "true") + fields));
         let is_cause = |line: &str| line.starts_with(&format!("{reason} {name}"));
         w.k.watch_until(&["events"], "{.reason} {.involvedObject.name}", is_cause).unwrap();
+        // The Event can arrive before the Pod's status does.
+        eventually(|| {
+            let answer = text(&w.command(&format!("why {name}")).output().unwrap());
+            if answer.contains(phrase) { Ok(()) } else { Err(answer) }
+        });
         w.expect(&format!("why {name}"), 0, &["is waiting", phrase]);
     }
     let backoff = "annotations: {piecework.dev/backoff-base: 5m, piecework.dev/backoff-cap: 5m}";
