@@ -105,7 +105,7 @@ fn full_working_directory_truncates_no_input_or_result() {
             head -c 8M /dev/urandom > source/input
             fallocate -l 12M disk/filler
             run -- cmp input $PWD/source/input 2> log &
-            eventually 'grep "No space left" log'
+            eventually 'grep "was interrupted.*No space left" log'
             rm disk/filler
             wait $!
 

@@ -12,7 +12,7 @@ use k8s_openapi::api::{
 use kube::ResourceExt;
 use piecework_api::{
     duration::format_human,
-    pod::container_statuses,
+    pod::{condition, container_statuses, phase},
     reserved::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON},
 };
 use piecework_batch_api::{
@@ -446,6 +446,28 @@ impl JobFollower {
             }
             self.report_startup_problems(index, pod, progress);
             self.report_false_success(index, pod, progress);
+            self.report_interruption(index, pod, progress);
+        }
+    }
+
+    /// Names each kind of fault that has cost an item its attempt. The item's output cannot be
+    /// relied on for that, because the next attempt may replace it before it is read.
+    fn report_interruption(&mut self, index: usize, pod: &Pod, progress: &Progress) {
+        let job = &self.jobs[index];
+        if let Some(fault) = condition(pod, "DisruptionTarget")
+            && let (Some(reason), Some(message)) = (&fault.reason, &fault.message)
+            && phase(pod) == "Failed"
+            && is_command_job(&job.job)
+            && job.outcome.is_none()
+        {
+            let note =
+                format!("an item of {} was interrupted: {message}", job.created.format_title());
+            self.report_once(
+                index,
+                ProblemKey::Other(reason.clone()),
+                &neutralize(&note),
+                progress,
+            );
         }
     }
 
