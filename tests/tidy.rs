@@ -218,6 +218,23 @@ fn assert_no_violations(rule: &str, violations: Vec<String>) {
 }
 
 #[test]
+fn messages_have_the_common_labels() {
+    let mut violations = Vec::new();
+    for (path, text) in read_sources() {
+        let is_command = ["src", "crates/batch/cli", "crates/batch/jobs", "crates/batch/manifests"]
+            .iter()
+            .any(|directory| path.starts_with(directory));
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for label in ["\"Warning: ", "\"warning: ", "\"Error: ", "(\"error: {"] {
+            if is_command && !is_test(&path) && product.contains(label) {
+                violations.push(format!("{}: {label}", path.display()));
+            }
+        }
+    }
+    assert_no_violations("use `Reporter::warn`, `format_warning` or `format_error`", violations);
+}
+
+#[test]
 fn selects_are_biased() {
     let mut violations = Vec::new();
     for (path, text) in read_sources() {

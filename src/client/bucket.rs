@@ -11,7 +11,7 @@ use futures::{AsyncBufReadExt, FutureExt, StreamExt, TryStreamExt, future::BoxFu
 use http::{Request, Response, StatusCode, header::CONTENT_LENGTH};
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::transfer::BUCKET_ANNOTATION;
-use piecework_cli::terminal::Terminal;
+use piecework_cli::{ServerFlags, terminal::Terminal};
 use piecework_client::untyped::{ApiClient, limits::READ_TIMEOUT};
 use piecework_content::Bucket;
 use piecework_jobs::{
@@ -27,11 +27,12 @@ use tower::BoxError;
 type KubeRequest = Request<kube::client::Body>;
 
 /// Adds the layer to `cluster` if [`BUCKET_VARIABLE`] is set. It leaves a piecework server alone.
-pub fn adapt(cluster: kube::Client) -> anyhow::Result<kube::Client> {
+pub fn adapt(cluster: kube::Client, flags: &ServerFlags) -> anyhow::Result<kube::Client> {
     let variable = std::env::var(BUCKET_VARIABLE).unwrap_or_default();
     let Some(url) = parse_bucket_url(&variable) else { return Ok(cluster) };
     let namespace = cluster.default_namespace().to_owned();
-    let cluster = ApiClient::new(cluster, Terminal::standard());
+    let cluster =
+        ApiClient::new(cluster, Terminal::standard()).with_server_arguments(flags.to_arguments());
     let bucket = Bucket::open(url).context(BUCKET_VARIABLE)?;
     let history = Arc::new(BucketHistory::new(cluster.clone(), url, bucket));
     let service =

@@ -21,7 +21,7 @@ use piecework_manifests::error::RunError;
 
 use super::{
     local_jobs::{LocalHistory, LocalJob, is_nearer},
-    print_note,
+    print_note, print_warning,
     selection::{self, Connection, Selection, Source},
 };
 use crate::data_dir::ephemeral::find_enclosing_server;
@@ -141,7 +141,7 @@ impl Locator {
                 (Ok(None), _) => server_name = Some(name),
             }
         }
-        let names = Vec::from_iter(references.iter().map(|job| format!("job/{}", job.name)));
+        let names = Vec::from_iter(references.iter().map(|job| job.format_title()));
         let names = names.join(", ");
         match (local.first(), server_name) {
             (Some(LocalJob { metadata, .. }), Some(other)) => {
@@ -218,8 +218,8 @@ impl Locator {
                 }
             },
             // Nothing was submitted from here, but another client may have used the name.
-            Err(error) if self.access == JobAccess::Read => print_note(&format!(
-                "Warning: there may be a later job/{} {there}: {error:#}",
+            Err(error) if self.access == JobAccess::Read => print_warning(&format!(
+                "there may be a later job/{} {there}: {error:#}",
                 reference.name
             )),
             Err(error) => return Err(error.context(format!("there may be a later one {there}"))),
@@ -231,7 +231,7 @@ impl Locator {
         let find = |namespace| {
             self.history.find_job(namespace, &reference.name).unwrap_or_else(|error| {
                 // A broken archive must not block the commands for a server.
-                print_note(&format!("Warning: cannot look {}: {error:#}", self.describe_history()));
+                print_warning(&format!("cannot look {}: {error:#}", self.describe_history()));
                 None
             })
         };

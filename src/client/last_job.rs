@@ -10,7 +10,7 @@ use piecework_jobs::last_job::{self, LastJob};
 use super::{
     job_location::{is_isolated, limit_lookup},
     local_jobs::LocalHistory,
-    offline, print_note,
+    offline, print_warning,
     selection::{self, Selection},
 };
 
@@ -39,7 +39,7 @@ pub async fn find(flags: &ServerFlags, scope: &Scope) -> anyhow::Result<LastJob>
         Ok(found) => last = last.max(found),
         Err(error) if last.is_none() => return Err(error.context("cannot find your last Job")),
         Err(error) => {
-            print_note(&format!("Warning: there may be a later Job on the server: {error:#}"));
+            print_warning(&format!("there may be a later Job on the server: {error:#}"));
         }
     }
     last.context("found no Job of yours; name one, or start one with `piecework run`")

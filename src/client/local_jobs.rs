@@ -32,7 +32,7 @@ use piecework_telemetry::format_error_chain;
 use serde::{Deserialize, Serialize};
 use tower::BoxError;
 
-use super::print_note;
+use super::print_warning;
 
 const SUBMISSIONS_DIR: &str = "submissions";
 
@@ -160,7 +160,7 @@ impl LocalHistory {
                 let body = body.collect_bytes().await?;
                 if let Err(error) = history.record(&body, server_url, client.default_namespace()) {
                     let path = history.data_dir.display();
-                    print_note(&format!("Warning: cannot note the new Job in {path}: {error:#}"));
+                    print_warning(&format!("cannot note the new Job in {path}: {error:#}"));
                 }
                 Ok(Response::from_parts(parts, Body::from(body)))
             }

@@ -15,9 +15,20 @@ pub(crate) mod run_location;
 pub(crate) mod selection;
 mod transport;
 
-use std::io::Write;
+use piecework_cli::terminal::Terminal;
+use piecework_client::untyped::{Reporter, format_error};
 
 /// Unlike `eprintln!`, does not panic if the terminal has been closed.
 pub(crate) fn print_note(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    Terminal::standard().report(text);
+}
+
+/// Prints a problem despite which the command continues, unless it was printed before.
+pub(crate) fn print_warning(text: &str) {
+    Terminal::standard().warn(text);
+}
+
+/// Prints a problem that ends the command.
+pub(crate) fn print_error(text: &str) {
+    print_note(&format_error(text));
 }

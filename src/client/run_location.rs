@@ -11,7 +11,7 @@ use super::{
     job_location::{is_isolated, limit_lookup, request_job},
     kubeconfig::load_config,
     local_jobs::{LocalHistory, LocalJob},
-    print_note,
+    print_note, print_warning,
     selection::{self, Selection},
 };
 use crate::data_dir::live_run::LiveRun;
@@ -60,7 +60,7 @@ pub async fn find_run(flags: &ServerFlags, query: &JobQuery) -> Result<Option<Li
     let [Some(position)] = positions[..] else { return Ok(None) };
     let run = runs.swap_remove(position);
     if !run.is_stopped() {
-        let names = Vec::from_iter(query.jobs.iter().map(|job| format!("job/{}", job.name)));
+        let names = Vec::from_iter(query.jobs.iter().map(|job| job.format_title()));
         print_note(&format!("Using {} of {}.", names.join(", "), run.describe()));
         return Ok(Some(run));
     }
@@ -68,7 +68,7 @@ pub async fn find_run(flags: &ServerFlags, query: &JobQuery) -> Result<Option<Li
     if !reads || open_scratch_history(&run).is_some() {
         return Err(RunError::rejected(run.describe_stop()));
     }
-    print_note(&format!("Warning: {}", run.describe_stop()));
+    print_warning(&run.describe_stop());
     Ok(None)
 }
 

@@ -13,6 +13,7 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use piecework_apiserver::SignInError;
 use piecework_cli::ServerFlags;
+use piecework_client::untyped::format_help;
 use piecework_explain::text::quote;
 use piecework_jobs::submit::request::ServerName;
 
@@ -21,7 +22,7 @@ use super::{
     interactive::connect,
     kubeconfig::{convert_kubeconfig, load_config, read_kubeconfig},
     local_jobs::LocalHistory,
-    offline, print_note,
+    offline, print_warning,
     reconnect::LocalServer,
 };
 use crate::{
@@ -157,12 +158,12 @@ impl Selection {
             "no Job history was found in {directory}. {elsewhere}"
         );
         if read_state(&path) == Some(ServerState::Stopped { has_work: true }) {
-            print_note(&format!("Warning: {}", personal::describe_stop(&path)));
+            print_warning(&personal::describe_stop(&path));
         }
         Ok(Connection {
-            not_found_hint: Some(format!(
+            not_found_hint: Some(format_help(format!(
                 "Only the Job history in {directory} was searched. {elsewhere}"
-            )),
+            ))),
             data_dir: Some(path.clone()),
             ..Connection::new(offline::serve_history(&path).await?, None)
         })
@@ -226,7 +227,7 @@ async fn select_kubeconfig(flags: &ServerFlags) -> anyhow::Result<Selection> {
     let config = convert_kubeconfig(kubeconfig).await.context("cannot use the kubeconfig")?;
     let connection = open(config, format!("context {context}"))?;
     Ok(Selection::Server(Box::new(Connection {
-        client: bucket::adapt(connection.client)?,
+        client: bucket::adapt(connection.client, flags)?,
         option: Some(format!("--context {}", quote(&context))),
         ..connection
     })))
@@ -281,7 +282,7 @@ async fn probe_directory(path: PathBuf, is_default: bool) -> anyhow::Result<Sele
         // A killed server stops listening a moment before it has exited.
         let _ = tokio::time::timeout(PROBE_TIMEOUT, launch::wait_for_exit(&path)).await;
         if let Err(error) = launch::revive(&path).await {
-            print_note(&format!("Warning: unfinished Jobs are not being run: {error:#}"));
+            print_warning(&format!("unfinished Jobs are not being run: {error:#}"));
         }
         connection = probe_server(&path).await?;
     }

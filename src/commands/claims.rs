@@ -1,11 +1,9 @@
 //! `piecework claims`: lists or deletes the claims that local runs have kept.
 
-use std::io::Write;
-
 use anyhow::{Context, ensure};
 use piecework_api::quantity::format_size;
 use piecework_apiserver::HistoryMode;
-use piecework_cli::output::align::align;
+use piecework_cli::terminal::Terminal;
 
 use crate::{
     cli::ClaimsOptions,
@@ -26,7 +24,8 @@ pub async fn execute(options: ClaimsOptions) -> anyhow::Result<()> {
     let base = data_dir::prepare(options.data_dir)?;
     // The claims of a killed run are still in its working directory.
     ephemeral::collect_abandoned(&base, &HistoryConfig::new(&base, HistoryMode::Temporary)).await;
-    let mut rows = String::new();
+    let heading = if options.purge { "DELETED" } else { "CLAIM" };
+    let mut rows = Vec::new();
     for run in claims::list_runs(&base)? {
         let path = run.display();
         if options.purge && claims::is_reused(&run) {
@@ -40,13 +39,14 @@ pub async fn execute(options: ClaimsOptions) -> anyhow::Result<()> {
         }
         for claim in kept {
             let size = format_size(claim.bytes);
-            rows += &format!("{}\t{size}\t{}\n", claim.name, claim.path.display());
+            let path = claim.path.display().to_string();
+            rows.push(vec![(heading, claim.name), ("SIZE", size), ("PATH", path)]);
         }
     }
     if rows.is_empty() {
         print_note(if options.purge { "No claims were deleted." } else { "No claims are kept." });
         return Ok(());
     }
-    let heading = if options.purge { "DELETED" } else { "CLAIM" };
-    Ok(write!(std::io::stdout(), "{}", align(&format!("{heading}\tSIZE\tPATH\n{rows}")))?)
+    let terminal = Terminal::standard();
+    Ok(terminal.write_result(&terminal.layout.format_table(&rows))?)
 }

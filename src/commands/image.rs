@@ -23,7 +23,7 @@ use piecework_images::{
 use crate::{
     cli::ImageOptions,
     client::{
-        print_note,
+        print_note, print_warning,
         selection::{Connection, Selection, select},
     },
     control_plane::history::HistoryConfig,
@@ -136,9 +136,7 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
             server.map(|server| format!("{} ({})", server.url, server.label)).unwrap_or_default();
         let scope = describe_scope(&images.namespace);
         if !stores_images {
-            print_note(&format!(
-                "Warning: using only this host's images: {url} has no --content-store"
-            ));
+            print_warning(&format!("using only this host's images: {url} has no --content-store"));
         } else if matches!(options.command, ImageCommand::Import { .. }) {
             let hint = if options.is_remote {
                 "; for `run` without --attach, import with --local"

@@ -21,7 +21,7 @@ use crate::{
     cli::KubeconfigOptions,
     client::{
         kubeconfig::{ADMINISTRATOR, to_external_url},
-        print_note,
+        print_note, print_warning,
     },
     data_dir,
     host::default_node_name,
@@ -99,7 +99,7 @@ fn write_login(mut login: Login, options: KubeconfigOptions) -> anyhow::Result<(
     let expiry = login.credentials.expires_at.strftime("%F %R UTC");
     print_note(&format!("The credentials expire at {expiry}."));
     if let Some(warning) = &login.credentials.warning {
-        print_note(&format!("Warning: {warning}"));
+        print_warning(warning);
     }
     Ok(())
 }
@@ -142,7 +142,7 @@ fn print_privately(text: &str) -> anyhow::Result<()> {
         && let Err(error) = fchmod(std::io::stdout(), Mode::RUSR | Mode::WUSR)
     {
         // Under `sudo -u`, the file belongs to another user.
-        print_note(&format!("Warning: cannot make the output private: {error}; run chmod 600"));
+        print_warning(&format!("cannot make the output private: {error}; run chmod 600"));
     }
     std::io::stdout().write_all(text.as_bytes()).context("failed to write to standard output")
 }

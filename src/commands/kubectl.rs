@@ -6,6 +6,7 @@ use piecework_batch_api::history::JobOutcome;
 use piecework_cli::{
     Context, Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
 };
+use piecework_client::untyped::{ERROR_LABEL, format_error};
 use piecework_manifests::error::{FAILED, REJECTED, RunError};
 use piecework_telemetry::format_error_chain;
 
@@ -16,7 +17,7 @@ use crate::{
         local_jobs::{LocalHistory, LocalJob},
         namespace, offline,
         pod_location::{PodLocation, locate_pod},
-        print_note,
+        print_note, print_warning,
         run_location::{self, find_run, list_runs},
         selection::{Connection, Selection},
     },
@@ -128,10 +129,10 @@ async fn execute_on_run(verb: &Verb, run: &LiveRun) -> anyhow::Result<Option<u8>
             if matches!(verb, Verb::Wait(_)) {
                 return Ok(None);
             }
-            let message = format!(
-                "error: {} ended before this command did; repeat it to read the history",
+            let message = format_error(format!(
+                "{} ended before this command did; repeat it to read the history",
                 run.describe()
-            );
+            ));
             let lacks_output = matches!(verb, Verb::Logs(_) | Verb::Results(_));
             Err(RunError { message, exit_code: if lacks_output { FAILED } else { REJECTED } }.into())
         }
@@ -145,7 +146,7 @@ async fn execute_everywhere(
 ) -> anyhow::Result<u8> {
     let (stopped, runs): (Vec<_>, Vec<_>) =
         list_runs(verb.server()).into_iter().partition(LiveRun::is_stopped);
-    stopped.iter().for_each(|run| print_note(&format!("Warning: {}", run.describe_stop())));
+    stopped.iter().for_each(|run| print_warning(&run.describe_stop()));
     let mut others = Vec::new();
     for run in &runs {
         others.push(open_run(run).await?);
@@ -161,7 +162,7 @@ async fn execute_everywhere(
         Ok(None) => others.remove(0),
         Err(error) if others.is_empty() => return Err(error),
         Err(error) => {
-            print_note(&format!("Warning: this covers only `piecework run`: {error:#}"));
+            print_warning(&format!("this covers only `piecework run`: {error:#}"));
             is_complete = false;
             others.remove(0)
         }
@@ -180,10 +181,14 @@ async fn open_run(run: &LiveRun) -> anyhow::Result<Context> {
 fn report(verb: &Verb, error: anyhow::Error) -> u8 {
     let (message, code) = match error.downcast::<RunError>() {
         Ok(error) => (error.message, error.exit_code),
-        Err(error) => (format!("piecework: {}", format_error_chain(&*error)), REJECTED),
+        Err(error) => (format_error(format_error_chain(&*error)), REJECTED),
     };
     if let Verb::Wait(wait) = verb {
-        report_unreachable(&Terminal::standard(), &wait.options, &message);
+        report_unreachable(
+            &Terminal::standard(),
+            &wait.options,
+            message.trim_start_matches(ERROR_LABEL),
+        );
     }
     print_note(&message);
     code

@@ -57,8 +57,9 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
         Command::Controllers(options) => options.config.log_format,
         _ => LogFormat::Text,
     };
-    let mut process = Process::with_logging("piecework", arguments.verbose, log_filter, log_format);
-    if !is_service(&arguments.command) {
+    let is_service = is_service(&arguments.command);
+    let mut process = Process::with_logging(arguments.verbose, log_filter, log_format, is_service);
+    if !is_service {
         process.error_code = REJECTED;
     }
     process.is_server =

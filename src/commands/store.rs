@@ -24,6 +24,7 @@ use crate::{
         BackupOptions, CopyHistoryOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreChoice,
         StoreCommand, StoreLocation,
     },
+    client::print_warning,
     control_plane::{
         content, history,
         history_location::{SharedHistory, check_claim},
@@ -310,8 +311,11 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
              restore into a new directory"
         }
         RestoreOutcome::NotInBackup => {
-            "warning: the backup has no history, so the attempts and output of earlier Jobs are \
-             missing; if you have the old data directory, replace `history` with its copy"
+            print_warning(
+                "the backup has no history, so the attempts and output of earlier Jobs are missing; \
+                 if you have the old data directory, replace `history` with its copy",
+            );
+            return Ok(());
         }
     });
     Ok(())

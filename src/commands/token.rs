@@ -24,6 +24,7 @@ use crate::{
     client::{
         interactive,
         kubeconfig::{convert_kubeconfig, load_config, read_kubeconfig, to_external_url},
+        print_warning,
     },
     data_dir,
 };
@@ -64,11 +65,10 @@ pub async fn execute(options: TokenOptions) -> anyhow::Result<()> {
         "to join a node, run: piecework agent --server {url} --token-file FILE{pin}"
     );
     if ["://127.", "://localhost", "://[::1]"].iter().any(|loopback| url.contains(loopback)) {
-        let _ = writeln!(
-            stderr(),
-            "warning: other hosts cannot reach {url}; start the server with --listen \
-             ADDRESS:6443, using an external address of this host"
-        );
+        print_warning(&format!(
+            "other hosts cannot reach {url}; start the server with --listen ADDRESS:6443, using an \
+             external address of this host"
+        ));
     }
     Ok(())
 }

@@ -53,7 +53,7 @@ pub async fn execute(
     };
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let gateway =
-        Gateway::new(client, mode, server, default_namespace, options.server.to_arguments(None));
+        Gateway::new(client, mode, server, default_namespace, options.server.to_arguments());
     let dashboard = dashboard::start(gateway, options.dashboard.port).await?;
     print_note("Serving the dashboard. Press Enter for a new one-time link, or Ctrl-C to stop.");
     let print = |link: &str| drop(Terminal::standard().write_line(link));

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
 use piecework_agent::measure_tree;
 use piecework_api::{owner::GroupKind, quantity::format_size};
-use piecework_client::Api;
+use piecework_client::{Api, untyped::format_warning};
 use piecework_explain::text::quote;
 use rustix::process::{getegid, geteuid};
 
@@ -171,7 +171,7 @@ pub fn keep(data_dir: &Path, run_dir: &Path, owners: &ClaimOwners) -> anyhow::Re
             fs::rename(volume.path(), &path)?;
             messages.push(format!("kept the contents of claim {claim} in {}", path.display()));
             if is_rootless && let Err(error) = hand_over(&path) {
-                messages.push(format!("Warning: you may not own all of them ({error})"));
+                messages.push(format_warning(format!("you may not own all of them ({error})")));
             }
             bytes += measure_tree(&path).map_or(0, |size| size.bytes);
         }

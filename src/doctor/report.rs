@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use console::{Style, style};
+use piecework_cli::output::style::{HEADER, find_state_style};
 use serde::Serialize;
 
 /// The outcome of a check.
@@ -69,16 +69,12 @@ impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = self.checks.iter().map(|check| check.name.len()).max().unwrap_or(0);
         for CheckResult { name, finding } in &self.checks {
-            let (label, color) = match finding.status {
-                Status::Ok => ("ok", Style::new().green()),
-                Status::Warning => ("warning", Style::new().yellow()),
-                Status::Failure => ("failure", Style::new().red().bold()),
-                Status::Skipped => ("skipped", Style::new().dim()),
-            };
+            let label = format!("{:?}", finding.status).to_lowercase();
+            let color = find_state_style(&label).unwrap_or_default();
             writeln!(out, "{:7}  {name:width$}  {}", color.apply_to(label), finding.message)?;
         }
         for check in self.checks.iter().filter(|check| !check.finding.fix.is_empty()) {
-            writeln!(out, "\nTo fix {}:", style(check.name).bold())?;
+            writeln!(out, "\nTo fix {}:", HEADER.apply_to(check.name))?;
             check.finding.fix.iter().try_for_each(|command| writeln!(out, "  {command}"))?;
         }
         let has_warnings = self.checks.iter().any(|check| check.finding.status == Status::Warning);

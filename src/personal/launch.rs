@@ -24,7 +24,11 @@ use super::{
     record::{ServerRecord, ServerState, read_state},
     survival, unit, wait_for_lock,
 };
-use crate::{client::print_note, data_dir, team::client::sign_in};
+use crate::{
+    client::{print_note, print_warning},
+    data_dir,
+    team::client::sign_in,
+};
 
 /// The server's arguments, which its data directory follows.
 pub(super) const ARGUMENTS: [&str; 5] =
@@ -202,8 +206,8 @@ fn announce_replacement(record: &ServerRecord, data_dir: &Path) -> bool {
 }
 
 fn warn_about_limits(comparison: &str, data_dir: &Path) {
-    print_note(&format!(
-        "Warning: your personal server and its Jobs have lower limits than {comparison}; to lift \
+    print_warning(&format!(
+        "your personal server and its Jobs have lower limits than {comparison}; to lift \
          them, run {} in a shell without limits",
         format_command("--start", data_dir)
     ));
@@ -221,7 +225,7 @@ async fn announce(data_dir: &Path) {
         print_note("To use a cluster in ~/.kube/config instead, add --context NAME.");
     }
     if let Err(reason @ SignInError::Outsider { .. }) = sign_in().await {
-        print_note(&format!("Note: {reason}"));
+        print_note(&format!("note: {reason}"));
     }
 }
 

@@ -3,37 +3,50 @@
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     env,
-    io::{IsTerminal, Write},
+    io::Write,
 };
 
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_telemetry::LogQueue;
 use tracing::{Level, Subscriber};
-use tracing_subscriber::{EnvFilter, util::SubscriberInitExt};
+use tracing_subscriber::{EnvFilter, layer::SubscriberExt, util::SubscriberInitExt};
 
+use super::event_messages::EventMessages;
 use crate::cli::config::LogFormat;
 
 /// Sends log events to `log`. `RUST_LOG` overrides `verbosity`, the number of `-v` flags.
-pub(super) fn init(verbosity: u8, quiet_filter: &str, format: LogFormat, log: LogQueue) {
+pub(super) fn init(
+    verbosity: u8,
+    quiet_filter: &str,
+    format: LogFormat,
+    is_service: bool,
+    log: LogQueue,
+) {
     let default = match verbosity {
         // kube logs each failed request, which the commands already report.
         0 => format!("warn,piecework=info,kube_client=off,{quiet_filter}"),
         1 => "info".into(),
         _ => "debug".into(),
     };
+    let filter = EnvFilter::try_from_default_env();
+    if !is_service && verbosity == 0 && format == LogFormat::Text && filter.is_err() {
+        return install(
+            tracing_subscriber::registry().with(EnvFilter::new(default)).with(EventMessages),
+        );
+    }
     if format == LogFormat::Json {
         log.set_notice_format(|message| format_json_line(Level::WARN, message));
         report_panics_as_json();
     }
     let builder = tracing_subscriber::fmt()
-        .with_env_filter(
-            EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default)),
-        )
+        .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new(default)))
         .with_writer(move || log.clone())
         // Reporting a failed write on the same broken stderr would panic.
         .log_internal_errors(false);
     match format {
-        LogFormat::Text => install(builder.with_ansi(uses_color()).with_target(false).finish()),
+        LogFormat::Text => {
+            install(builder.with_ansi(console::colors_enabled_stderr()).with_target(false).finish())
+        }
         LogFormat::Json => {
             install(builder.json().flatten_event(true).with_current_span(false).finish());
         }
@@ -55,16 +68,9 @@ pub(super) fn is_color_disabled() -> bool {
     env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
 }
 
-fn uses_color() -> bool {
-    std::io::stderr().is_terminal()
-        && !is_color_disabled()
-        && env::var_os("TERM").is_none_or(|terminal| terminal != "dumb")
-}
-
 fn install(subscriber: impl Subscriber + Send + Sync) {
     #[cfg(feature = "crash-points")]
     if let Some(point) = super::crash_points::CrashPoint::from_environment() {
-        use tracing_subscriber::layer::SubscriberExt;
         return subscriber.with(point).init();
     }
     subscriber.init();

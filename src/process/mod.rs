@@ -8,6 +8,7 @@ pub(crate) mod caller;
 pub(crate) mod closed_stdout;
 #[cfg(feature = "crash-points")]
 mod crash_points;
+mod event_messages;
 mod executor;
 pub(crate) mod logging;
 pub mod signals;
@@ -20,6 +21,8 @@ use nix::sys::{
     signal::Signal::SIGXFSZ,
     stat::{Mode, umask},
 };
+use piecework_cli::output::style;
+use piecework_client::untyped::format_error;
 use piecework_manifests::error::{FAILED, INTERRUPTED};
 use piecework_runtime::{
     Error,
@@ -100,7 +103,6 @@ pub fn reset_umask() {
 
 /// Process-wide state that is cleaned up after the command finishes.
 pub struct Process {
-    name: &'static str,
     log: LogQueue,
     log_format: LogFormat,
     rootless: Option<RootlessSession>,
@@ -111,24 +113,25 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts logging to stderr. `name` prefixes fatal errors, and `verbosity` counts `-v` flags.
+    /// Starts logging to stderr. `verbosity` counts `-v` flags.
     ///
     /// # Panics
     /// Panics if a global `tracing` subscriber is already installed.
-    pub fn new(name: &'static str, verbosity: u8) -> Self {
-        Self::with_logging(name, verbosity, "", LogFormat::Text)
+    pub fn new(verbosity: u8) -> Self {
+        Self::with_logging(verbosity, "", LogFormat::Text, true)
     }
 
     /// Like [`Self::new`], with further `RUST_LOG` directives that apply unless `-v` is given.
+    /// Only a service keeps a log. For other commands, events are messages like their own.
     pub(crate) fn with_logging(
-        name: &'static str,
         verbosity: u8,
         filter: &str,
         log_format: LogFormat,
+        is_service: bool,
     ) -> Self {
         let log = LogQueue::default();
-        logging::init(verbosity, filter, log_format, log.clone());
-        Self { name, log, log_format, rootless: None, error_code: FAILED, is_server: false }
+        logging::init(verbosity, filter, log_format, is_service, log.clone());
+        Self { log, log_format, rootless: None, error_code: FAILED, is_server: false }
     }
 
     /// Enters the user namespace of the data directory, unless the process runs as root.
@@ -164,7 +167,10 @@ impl Process {
             message.push_str("; to start without containers, add --allow-host-processes");
         }
         let line = match self.log_format {
-            LogFormat::Text => format!("{}: {message}\n", self.name),
+            LogFormat::Text if console::colors_enabled_stderr() => {
+                style::paint(&format_error(message)) + "\n"
+            }
+            LogFormat::Text => format_error(message) + "\n",
             LogFormat::Json => logging::format_json_line(tracing::Level::ERROR, &message),
         };
         let _ = self.log.write_all(line.as_bytes());

@@ -14,7 +14,7 @@ use piecework_telemetry::format_error_chain;
 
 use super::options::TemporaryServerOptions;
 use crate::{
-    client::{offline, print_note},
+    client::{offline, print_note, print_warning},
     data_dir,
     host::default_node_name,
     node::runtime::build_node_labels,
@@ -55,7 +55,7 @@ impl LocalHost {
     /// Prints what may explain a lack of devices.
     pub fn print_device_notes(&self) {
         for message in &self.skipped_specs {
-            print_note(&format!("Warning: {message}"));
+            print_warning(message);
         }
         for (name, value) in self.devices.visible.iter() {
             print_note(&format!("only the GPUs in {name}={value} are offered"));

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use futures::{StreamExt, stream::LocalBoxStream};
 use piecework_cli::submission::{self, RunRequest};
 use piecework_dashboard::{Gateway, Mode};
+use piecework_explain::text::format_command;
 use piecework_manifests::{
     error::{COMPLETE, FAILED, REJECTED},
     workload::Workload,
@@ -12,7 +13,7 @@ use piecework_manifests::{
 use piecework_telemetry::format_error_chain;
 
 use crate::{
-    client::print_note,
+    client::{print_error, print_note},
     dashboard::{self, LinkPrinter, format_job_page},
     process::browser::BrowserLauncher,
 };
@@ -37,13 +38,13 @@ impl RunDashboard {
         let mode = if request.submit.is_ephemeral_server { Mode::Run } else { Mode::Server };
         let server =
             request.submit.server.clone().map_or("piecework run".into(), |server| server.url);
-        let flags = request.server_flags.to_arguments(None);
+        let flags = request.server_flags.to_arguments();
         let gateway =
             Gateway::new(client.clone(), mode, server, request.submit.namespace.clone(), flags);
         let dashboard = match dashboard::start(gateway, self.port).await {
             Ok(dashboard) => dashboard,
             Err(error) => {
-                print_note(&format!("error: {}", format_error_chain(&*error)));
+                print_error(&format_error_chain(&*error));
                 return REJECTED;
             }
         };
@@ -56,8 +57,7 @@ impl RunDashboard {
         if io::stdin().is_terminal() {
             links.print_on_enter();
         }
-        let mut command = vec!["piecework ui".to_owned()];
-        command.extend(request.server_flags.to_arguments(None));
+        let command = format_command(&["ui"], &request.server_flags.to_arguments());
 
         let code =
             submission::run(client, workload, request, interrupts.by_ref().boxed_local()).await;
@@ -69,7 +69,6 @@ impl RunDashboard {
             print_note("The run has ended. The dashboard stays open until you press Ctrl-C.");
             interrupts.next().await;
         } else if self.keeps_history {
-            let command = command.join(" ");
             print_note(&format!("The dashboard has stopped; `{command}` shows the history."));
         }
         code

@@ -23,7 +23,7 @@ use piecework_cli::{
     submission::{self, ManifestSources, OutputOptions, RunRequest, ScratchHistory},
     terminal::Terminal,
 };
-use piecework_client::untyped::ApiClient;
+use piecework_client::untyped::{ApiClient, format_error};
 use piecework_explain::text::quote;
 use piecework_fs::is_network_directory;
 use piecework_jobs::{
@@ -52,7 +52,7 @@ use crate::{
         job_location::locate,
         kubeconfig::load_config,
         local_jobs::LocalHistory,
-        offline, print_note,
+        offline, print_note, print_warning,
         selection::{self, Connection, Selection},
     },
     control_plane::{
@@ -216,7 +216,7 @@ async fn check_submission(
     request: RunRequest,
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<u8> {
-    let checking = submission::check(connection.client, workload, request.submit);
+    let checking = submission::check(connection.client, workload, request);
     unless_interrupted(checking, interrupts).await?;
     print_note("no invalid objects found");
     Ok(COMPLETE)
@@ -410,9 +410,10 @@ async fn preview_resume(
     let image_dir = directory.map(|path| path.join("images"));
     let namespace = target.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
     let images_from = temporary.and_then(|options| options.engine.images_from);
+    let arguments = request.server_flags.to_arguments();
     let request =
         SubmitRequest { namespace, image_dir, images_from, detach: true, ..request.submit.clone() };
-    let client = ApiClient::new(client, Terminal::standard());
+    let client = ApiClient::new(client, Terminal::standard()).with_server_arguments(arguments);
     Ok(workload.resume(&client, &request, |_| {}).await?)
 }
 
@@ -517,7 +518,7 @@ async fn run_on_temporary_server(
     RunInfo { pid: std::process::id(), id, shares_stdin }.publish(ephemeral.path());
     if !workload.is_command() && !request.output.quiet {
         let path = quote(&control_plane.kubeconfig.to_string_lossy());
-        print_note(&format!("to inspect this run, give kubectl or piecework --kubeconfig {path}"));
+        print_note(&format!("to inspect this run, use --kubeconfig {path}"));
     }
     request.backoff_cap = options.jobs.job_backoff_cap.try_into().ok();
     let mut client = control_plane.admin_client();
@@ -560,7 +561,7 @@ async fn run_on_temporary_server(
 
 /// Turns an error that has ended a run midway into a failure of its Job.
 fn fail_run(error: anyhow::Error) -> anyhow::Error {
-    let message = format!("piecework: {}", format_error_chain(&*error));
+    let message = format_error(format_error_chain(&*error));
     RunError { message, exit_code: FAILED }.into()
 }
 
@@ -575,7 +576,7 @@ async fn prepare_data_dir(options: &TemporaryServerOptions) -> anyhow::Result<Pa
 
 fn warn_about_empty_claims(workload: &Workload, base: &Path) {
     let Some(original_uid) = workload.find_rerun_with_claims() else { return };
-    print_note("Warning: this rerun provisions new, empty volumes for its claims");
+    print_warning("this rerun provisions new, empty volumes for its claims");
     for directory in claims::find_kept(base, original_uid) {
         print_note(&format!("their earlier contents are in {}", directory.display()));
     }
@@ -594,7 +595,6 @@ fn build_request(
             namespace: target.namespace.clone().unwrap_or_else(|| default.to_owned()),
             is_ephemeral_server: connection.is_none(),
             server: connection.and_then(|connection| connection.server.clone()),
-            server_arguments: server.to_arguments(None),
             image_dir: connection.and_then(|server| Some(server.data_dir.as_ref()?.join("images"))),
             caller: Some(caller.clone()),
             ..SubmitRequest::default()
@@ -628,7 +628,7 @@ async fn require_server(
 ) -> Result<Connection, RunError> {
     let connection = selection.map_err(reject)?.connect_to_server(purpose).await;
     if let Ok(Connection { submit_warning: Some(warning), .. }) = &connection {
-        print_note(&format!("Warning: {warning}"));
+        print_warning(warning);
     }
     connection.map_err(reject)
 }

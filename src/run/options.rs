@@ -23,7 +23,8 @@ use crate::cli::{
 const PLACEHOLDERS: &str = "\
 Placeholders in COMMAND, for the value data/a.csv:
   {}   data/a.csv    {/}   a.csv    {//}  data
-  {.}  data/a        {/.}  a        {#}   the item's index, from 0 or from --array
+  {.}  data/a        {/.}  a        {#}   the index, from 0 or from --array
+
 {NAME} or {1} is one of several values, also as {NAME.} or {1/}. {{}} is a literal {}.
 Without a placeholder, values are appended, except for --array alone. Try --dry-run -o commands.";
 
@@ -38,7 +39,7 @@ Examples:
   piecework run --attach --host --gpus 1 -it -- bash
   ls *.csv | piecework run --host --each-line - -j 8 -- gzip -k {}
   piecework run --image sim:1 --array 0-999 --retries 2 -- sim --seed {}
-  piecework run --name sums --resume --host --each-line files.txt -- sha256sum {}
+  piecework run --name sums --resume --host --each-line files -- sha256sum {}
   piecework run job.yaml secrets.yaml
   piecework run --images-from podman k8s/
   piecework run --check k8s/

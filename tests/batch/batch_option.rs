@@ -22,7 +22,7 @@ fn each_item_has_its_own_exit_code_output_and_rerun() {
     let (out, err) = workspace.expect(1, &format!("run {options} -- sh task"));
     let expected = ["$(e)", "a", "b", "c c", "d"].map(|line| format!("[{line}] out {line}"));
     assert_eq!(sort_lines(&out), expected);
-    for part in ["[d] err d\n", "4 of 5 succeeded", "1 item failed with exit code 7: 1 (b)"] {
+    for part in ["[d] err d\n", "4 of 5 succeeded", "1 item failed with exit code 7: index 1 (b)"] {
         assert!(err.contains(part), "{err}");
     }
     let page: Value = serde_json::from_str(&workspace.expect(0, "logs job/a -o json").0).unwrap();

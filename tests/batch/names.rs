@@ -158,7 +158,7 @@ fn a_local_run_never_answers_for_an_unavailable_job() {
 
     user.team.stop();
     expect_refusals(&user);
-    user.expect("why mine", 0, &[LOCAL, "Warning: there may be a later job/mine"]);
+    user.expect("why mine", 0, &[LOCAL, "warning: there may be a later job/mine"]);
     user.expect("wait mine", 2, &["--data-dir"]);
     user.expect("history", 2, &["For local runs, add --data-dir"]);
     user.expect("delete mine", 2, &["cannot tell"]);

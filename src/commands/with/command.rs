@@ -9,7 +9,7 @@ use nix::{
 };
 
 use super::signals;
-use crate::client::print_note;
+use crate::client::print_error;
 
 /// The variable in which the supervisor passes its PID.
 pub const SUPERVISOR_VARIABLE: &str = "_PIECEWORK_SUPERVISOR";
@@ -32,6 +32,6 @@ pub fn execute(command: &[OsString]) -> anyhow::Result<u8> {
     );
     signals::unblock()?;
     let error = Command::new(program).args(arguments).env_remove(SUPERVISOR_VARIABLE).exec();
-    print_note(&format!("piecework: cannot run {program:?}: {error}"));
+    print_error(&format!("cannot run {program:?}: {error}"));
     Ok(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
 }

@@ -20,7 +20,7 @@ use tokio::{io::AsyncReadExt, net::unix::pipe, time::timeout};
 use super::signals;
 use crate::{
     cli::with::{ChildRole, WithOptions},
-    client::print_note,
+    client::print_warning,
     control_plane::{
         ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
     },
@@ -94,8 +94,8 @@ async fn report_jobs(client: kube::Client) {
     let context = Context::new(client, Terminal::standard());
     match timeout(CLEANUP_TIMEOUT, Box::pin(report_unsuccessful(&context))).await {
         Ok(Ok(())) => {}
-        Ok(Err(failure)) => print_note(&format!("piecework: cannot explain the Jobs: {failure}")),
-        Err(_) => print_note("piecework: timed out while explaining the Jobs"),
+        Ok(Err(failure)) => print_warning(&format!("cannot explain the Jobs: {failure}")),
+        Err(_) => print_warning("timed out while explaining the Jobs"),
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{SERVER_FAILED, command::SUPERVISOR_VARIABLE, signals::SignalListener};
-use crate::client::print_note;
+use crate::client::{print_error, print_warning};
 
 /// After this much of the cleanup, a signal leaves the rest to the background. Earlier signals were
 /// probably meant for the command.
@@ -72,7 +72,7 @@ impl Supervisor<'_> {
             result = self.wait_for_cleanup(server) => result?,
             result = self.wait_for_late_signal() => {
                 result?;
-                print_note("piecework: the cleanup continues in the background");
+                print_warning("the cleanup continues in the background");
                 true
             }
         };
@@ -98,7 +98,7 @@ impl Supervisor<'_> {
                 signal = self.signals.receive() => signal?.forward_to(pid),
                 status = server.wait(), if server.id().is_some() => {
                     status?;
-                    print_note("piecework: the temporary server stopped before the command");
+                    print_error("the temporary server stopped before the command");
                 }
             }
         };
@@ -110,7 +110,7 @@ impl Supervisor<'_> {
     async fn wait_for_cleanup(&self, mut server: Child) -> io::Result<bool> {
         let status = server.wait().await?;
         if let Some(signal) = status.signal() {
-            print_note(&format!("piecework: the temporary server was killed by signal {signal}"));
+            print_error(&format!("the temporary server was killed by signal {signal}"));
         }
         if !status.success() {
             // Its errors would repeat the server's. The next run tries again and reports them.

@@ -34,7 +34,7 @@ fn main() -> ExitCode {
         None => Arguments::parse(),
     };
     process::reset_umask();
-    let mut process = Process::new("piecework-bench", verbose);
+    let mut process = Process::new(verbose);
     match command {
         Command::Compare(comparisons) => process
             .run(async { compare::run(&comparisons, &options).await.map(|()| ExitCode::SUCCESS) }),

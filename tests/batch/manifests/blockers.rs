@@ -230,7 +230,7 @@ metadata: {{name: made, annotations: {{{secret_annotations}}}}}\n"
 fn a_hook_that_helm_would_block_runs_with_a_warning_unless_strict() {
     let case = Case::new(&build_hook_with_secret("a", "pre-install", ""));
     let problem = "job/a: it needs secret/made, which Helm creates only after this hook";
-    assert_prints(&case.run(""), &format!("Warning: m.yaml:4: {problem}"));
+    assert_prints(&case.run(""), &format!("warning: m.yaml:4: {problem}"));
     assert_blocked(&case.invoke("--strict"), &[problem]);
     assert_blocked(&case.invoke("--strict --adapt --secret made=env"), &[problem]);
     assert_prints(&case.invoke("--strict --skip secret/made --secret made=env"), "ran\n");

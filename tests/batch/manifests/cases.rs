@@ -127,7 +127,7 @@ macro_rules! runnable_cases {
 
 runnable_cases! {
     beside_deployment: ["ran\n"];
-    beside_ingress_and_autoscaler: ["ran\n", "Warning"];
+    beside_ingress_and_autoscaler: ["ran\n", "warning"];
     beside_network_policy: ["ran\n"];
     claim_results_lost: ["1\n", "/state/"];
     cronjob_only: ["ran\n"];

@@ -102,7 +102,7 @@ fn large_pod_reserves_freed_capacity() {
     wait_for_pod(&lab.guest, "late", MESSAGE, "waiting for running pods to end on node lab.");
     wait_for_pod(&lab.busy, "queued-0", MESSAGE, "reserved for a pod ahead");
     let awaited = "busy/second (no time limit)";
-    let phrases = ["busy second 1 no time limit", "room reserved for guest/late", awaited];
+    let phrases = ["busy second Running 0/1 1", "room reserved for guest/late", awaited];
     check(lab.data.path(), "queue", 0, &phrases);
     check(lab.data.path(), "why queued-0 -n busy", 0, &["reserved for guest/late", awaited]);
     lab.busy.ok(&["delete", "job/second"]);

@@ -41,7 +41,7 @@ fn with_explains_the_jobs_only_if_its_command_fails() {
         grep '| migration failed' err
         grep -A1 'pod/db-0 is not ready' err | grep '| syntax error'
         grep 'These Jobs end with their server' err
-        exits 1 grep Try: <<< "$(cat err)"
+        exits 1 grep try: <<< "$(cat err)"
         exits 0 piecework with -- sh -c "$script"
         exits 1 grep 'migrate failed' <<< "$(cat err)"
         "#,

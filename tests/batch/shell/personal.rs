@@ -117,9 +117,9 @@ fn only_the_listed_gpus_are_used() {
 fn a_job_that_fits_no_node_gets_a_warning() {
     let script = r#"
         exits 0 piecework submit --host --cpus 9999 -- true
-        grep 'Warning: no node.*--cpus 9999' err
+        grep 'warning: no node.*--cpus 9999' err
         exits 0 piecework submit --image busybox --memory 900Ti -- true
-        grep 'Warning: no node.*--memory 900Ti' err
+        grep 'warning: no node.*--memory 900Ti' err
         exits 0 piecework submit --host --cpus 1 -- true
         exits 1 grep 'no node' <<< "$(cat err)""#;
     check(&Shell::new(Account::Rootless), script);
@@ -141,8 +141,8 @@ fn a_queue_of_commands_is_explained_in_their_terms() {
         grep -c 'cpus is not enforced' notes | equals 1
         eventually 'piecework why z | grep "waits for 1 cpu to become free"'
         piecework why z | grep 'CPUs are held by default/d '"($(nproc))"
-        piecework why z | grep -x 'Try: piecework queue'
-        piecework queue | awk '$2 ~ /^[w-z]$/ {print $2}' | xargs | equals 'z y x w'
+        piecework why z | grep -x 'try: piecework queue'
+        piecework queue | awk '$1 ~ /^[w-z]$/ {print $1}' | xargs | equals 'z y x w'
 
         piecework run --name d --host -- true
         exits 2 piecework cancel d

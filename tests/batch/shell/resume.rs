@@ -80,7 +80,7 @@ fn a_partial_rerun_names_the_script_that_has_changed() {
         grep stale err && false
         echo true > s.sh
         exits 0 piecework rerun a --failed
-        grep 'Warning: 2 of 2 results may be stale' err
+        grep 'warning: 2 of 2 results may be stale' err
         grep 's.sh has changed (2 items)' err
         exits 0 piecework rerun a --index 1,3
         ! grep stale err"#;

@@ -75,3 +75,14 @@ impl JobQuery {
         self
     }
 }
+
+impl JobReference {
+    /// Names the Job in a message. A UID stands for the user's last Job, which was named before.
+    pub fn format_title(&self) -> String {
+        match self.name.len() == 36 && self.name.chars().all(|c| c.is_ascii_hexdigit() || c == '-')
+        {
+            true => "the Job".to_owned(),
+            false => format!("job/{}", self.name),
+        }
+    }
+}

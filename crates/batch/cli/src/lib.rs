@@ -50,16 +50,15 @@ mod verb;
 
 use std::sync::Arc;
 
+pub use commands::image;
+pub use job_query::{JobAccess, JobQuery, JobReference};
 use piecework_client::{
     clock::{Clock, SystemClock},
     untyped::{ApiClient, Failure},
 };
 use piecework_manifests::error::classify;
-use terminal::Terminal;
-
-pub use commands::image;
-pub use job_query::{JobAccess, JobQuery, JobReference};
 pub use server_flags::{ServerFlags, WithServer};
+use terminal::Terminal;
 pub use verb::Verb;
 
 /// The dependencies shared by all commands.
@@ -87,7 +86,7 @@ impl Context {
 
     /// Makes suggested commands repeat `flags`.
     fn for_server(self, flags: &ServerFlags) -> Self {
-        Self { client: self.client.with_server_options(&flags.format(None)), ..self }
+        Self { client: self.client.with_server_arguments(flags.to_arguments()), ..self }
     }
 
     /// Returns the contexts in [`Self::runs`], and then this one.
@@ -120,7 +119,7 @@ pub(crate) async fn run_with_context(
         // Exit quietly on a broken pipe.
         Err(Failure::ClosedPipe) => 0,
         Err(failure) => {
-            context.terminal.write_stderr_line(&failure.to_string());
+            context.terminal.write_stderr_line(&failure.to_message());
             if let Some(hint) = not_found_hint.filter(|_| reads_history && failure.is_not_found()) {
                 context.terminal.write_stderr_line(&hint);
             }

@@ -24,8 +24,6 @@ pub const RECORD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const HISTORY_DEFAULT_JOBS: usize = 100;
 /// Running Jobs, and waiting ones, that `queue` lists without `--limit`.
 pub const QUEUE_DEFAULT_JOBS: usize = 20;
-/// Terminal columns for a command in the table of `queue`.
-pub const QUEUE_COMMAND_WIDTH: usize = 28;
 
 /// How long a blocked run keeps printing logs, which do not end if other Pods are still running.
 pub const BLOCKER_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

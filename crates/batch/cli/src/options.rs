@@ -34,10 +34,10 @@ pub struct GetOptions {
     /// The output format: `json`, `yaml`, `name`, `wide` or `jsonpath=TEMPLATE`.
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<String>,
-    /// Filter by label, e.g. `job-name=pi`.
+    /// Filter by label, such as `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
-    /// Filter by field, e.g. `status.phase=Running`.
+    /// Filter by field, such as `status.phase=Running`.
     #[arg(long, value_name = "FIELDS")]
     pub field_selector: Option<String>,
     /// Watch for changes after listing.
@@ -66,7 +66,7 @@ pub struct DescribeOptions {
     pub targets: Vec<String>,
     #[command(flatten)]
     pub scope: Scope,
-    /// Filter by label, e.g. `job-name=pi`.
+    /// Filter by label, such as `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
     /// Select objects in all namespaces.
@@ -106,7 +106,7 @@ pub struct LogsOptions {
     /// Prefix each line with its timestamp.
     #[arg(long)]
     pub timestamps: bool,
-    /// Show only lines newer than this duration, e.g. `5s`, `3h` or `7d`.
+    /// Show only lines newer than this duration, such as `5s`, `3h` or `7d`.
     #[arg(
         long,
         value_name = "DURATION",
@@ -288,7 +288,7 @@ pub struct DeleteOptions {
     /// Exit successfully if an object does not exist.
     #[arg(long)]
     pub ignore_not_found: bool,
-    /// Filter by label, e.g. `job-name=pi`.
+    /// Filter by label, such as `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
     /// Delete all objects of the given type.
@@ -297,7 +297,7 @@ pub struct DeleteOptions {
     /// Select objects in all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
-    /// How long to wait for deletion, e.g. `30s`. Use 0 to wait indefinitely.
+    /// How long to wait for deletion, such as `30s`. Use 0 to wait indefinitely.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "0s")]
     pub timeout: Duration,
     /// The output format.
@@ -334,11 +334,11 @@ pub struct WaitOptions {
     /// Print the outcome of each Job in this format.
     #[arg(short, long, value_name = "FORMAT", value_parser = ["json"], conflicts_with = "condition")]
     pub output: Option<String>,
-    /// How long to wait, e.g. `30s` or `5m`. Use 0 to check once, or a negative duration to wait a
+    /// How long to wait, such as `30s` or `5m`. Use 0 to check once, or a negative duration to wait a
     /// week. Defaults to 30s with `--for`, and otherwise to no limit.
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
     pub timeout: Option<String>,
-    /// Filter by label, e.g. `job-name=pi`.
+    /// Filter by label, such as `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
     /// Wait for all objects of the given type.

@@ -3,8 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use piecework_client::untyped::ApiClient;
-use piecework_explain::text::quote;
 
 /// `--kubeconfig`, `--context` and `--data-dir`.
 #[derive(Debug, Clone, Default, Args)]
@@ -27,11 +25,10 @@ impl ServerFlags {
         self.kubeconfig.is_some() || self.context.is_some()
     }
 
-    /// Returns the arguments that make a suggested command use the same server and `namespace`.
-    pub fn to_arguments(&self, namespace: Option<&str>) -> Vec<String> {
+    /// Returns the arguments that make a suggested command use the same server.
+    pub fn to_arguments(&self) -> Vec<String> {
         let format = |path: &PathBuf| path.display().to_string();
         [
-            ("-n", namespace.map(str::to_owned)),
             ("--kubeconfig", self.kubeconfig.as_ref().map(format)),
             ("--context", self.context.clone()),
             ("--data-dir", self.data_dir.as_ref().map(format)),
@@ -40,17 +37,6 @@ impl ServerFlags {
         .filter_map(|(flag, value)| Some([flag.to_owned(), value?]))
         .flatten()
         .collect()
-    }
-
-    /// Returns the `results` command for a Job on this server.
-    pub(crate) fn suggest_results(&self, client: &ApiClient, namespace: &str, job: &str) -> String {
-        let flags = self.format((namespace != client.default_namespace()).then_some(namespace));
-        format!("piecework results {job}{flags}")
-    }
-
-    /// Formats [`Self::to_arguments`] for the end of a command line.
-    pub(crate) fn format(&self, namespace: Option<&str>) -> String {
-        self.to_arguments(namespace).iter().map(|word| format!(" {}", quote(word))).collect()
     }
 }
 

@@ -8,6 +8,7 @@ use piecework_api::{
 use piecework_client::untyped::{Failure, discovery::Resources};
 use piecework_jobs::{
     scheduled_runs::{Named, resolve},
+    suggestion::suggest,
     sweep::Sweep,
 };
 
@@ -69,8 +70,9 @@ pub async fn qualify(
     // Another Job may have taken the name of one that is gone.
     runs.retain(|run| run.exists);
     if runs.is_empty() {
+        let history = suggest(&sweep.reader.client, &sweep.reader.namespace, &["history", name]);
         return Err(Failure::NotFound(format!(
-            "job/{name} is only in the history; see `piecework history {name}`"
+            "job/{name} is only in the history; see `{history}`"
         )));
     }
     Ok(runs.iter().map(|run| format!("jobs.batch/{}", run.job.name_any())).collect())

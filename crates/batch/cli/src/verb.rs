@@ -49,7 +49,7 @@ pub enum Verb {
     History(WithServer<HistoryOptions>),
     /// Explain why a Job or CronJob is waiting or has failed.
     Why(WithServer<WhyOptions>),
-    /// Show the share of each namespace, waiting Jobs and device use.
+    /// List the running and waiting Jobs.
     Queue(WithServer<QueueOptions>),
     /// Show the CPU and memory that Jobs, Pods or nodes are using.
     Top(WithServer<TopOptions>),
@@ -223,11 +223,11 @@ impl Verb {
             Self::Delete(verb) => delete::delete(context, verb.options).await?,
             Self::Wait(verb) => match &verb.options.condition {
                 Some(condition) => wait::wait(context, condition, &verb.options).await?,
-                None => return wait_outcome::wait(context, &verb.options, &verb.server).await,
+                None => return wait_outcome::wait(context, &verb.options).await,
             },
             Self::Results(verb) => results::results(context, verb.options).await?,
             Self::History(verb) => history::history(context, verb.options).await?,
-            Self::Why(verb) => why::why(context, verb.options, &verb.server).await?,
+            Self::Why(verb) => why::why(context, verb.options).await?,
             Self::Queue(verb) => queue::queue(context, verb.options).await?,
             Self::Top(verb) => top::top(context, verb.options).await?,
             Self::Usage(verb) => usage::usage(context, verb.options).await?,

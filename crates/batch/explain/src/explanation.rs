@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     JobState,
-    text::{count, neutralize},
+    text::{count, format_suggestions, neutralize},
 };
 
 /// Failure groups in the text form. The serialized form has all of them.
@@ -159,8 +159,6 @@ pub(crate) fn write_lines(
     commands: &[String],
 ) -> fmt::Result {
     lines.extend(notes.iter().map(|note| format!("  {note}")));
-    for (position, command) in commands.iter().enumerate() {
-        lines.push(format!("{:5}{command}", if position == 0 { "Try:" } else { "" }));
-    }
+    lines.extend(format_suggestions(commands));
     lines.iter().try_for_each(|line| writeln!(formatter, "{}", neutralize(line)))
 }

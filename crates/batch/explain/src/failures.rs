@@ -5,7 +5,7 @@ use piecework_batch_api::{
     extensions::{
         DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions,
         intervention::{ITEMS_CANCELLED_BY_ANNOTATION, format_by},
-        reason::CANCELLED,
+        reason::{CANCELLED, RUN_DEADLINE_EXCEEDED},
     },
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
     items::{ItemIndexes, Parameters, steering},
@@ -175,7 +175,7 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
     if items.is_empty() && !snapshot.is_from_options() {
         message += &format!(": pod/{}", example.pod);
     } else if !items.is_empty() && list.len() <= MAX_INLINE_BYTES {
-        message += &format!(": {list}");
+        message += &format!(": {} {list}", if group.items == 1 { "index" } else { "indexes" });
     }
     if let Some(node) = &group.node {
         message += &match group.devices.join(", ").as_str() {
@@ -299,7 +299,11 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         let examples = snapshot.failures.iter().map(|group| &group.example);
         examples.filter(move |example| example.reason == reason)
     };
-    let memory = examples(OOM_KILLED).filter_map(|example| example.memory_limit_bytes).max();
+    // Where a limit is enforced by sampling, the peak can be far above it.
+    let find_need = |example: &Attempt| {
+        Some(example.memory_limit_bytes?.max(example.peak_memory_bytes.unwrap_or(0)))
+    };
+    let memory = examples(OOM_KILLED).filter_map(find_need).max();
     let memory = memory.map(|limit| match limit.div_ceil(MEBIBYTE) * 2 {
         mebibytes if mebibytes % 1024 == 0 => format!("{}Gi", mebibytes / 1024),
         mebibytes => format!("{mebibytes}Mi"),
@@ -317,8 +321,17 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let memory = scheduling::suggest_request(snapshot, "memory").or(memory);
     let cpus = scheduling::suggest_request(snapshot, "cpu");
     note_unmet_dependencies(snapshot, explanation);
+    let reason = snapshot.find_failure().and_then(|failure| failure.reason.as_deref());
+    let run_deadline = (JobExtensions::from_job(&snapshot.job).run_deadline)
+        .filter(|_| reason == Some(RUN_DEADLINE_EXCEEDED))
+        .map(|limit| format!("{}s", limit.as_secs().max(1).saturating_mul(2)));
     let mut options = Vec::new();
-    for (flag, value) in [("--cpus", &cpus), ("--memory", &memory), ("--timeout", &timeout)] {
+    for (flag, value) in [
+        ("--cpus", &cpus),
+        ("--memory", &memory),
+        ("--timeout", &timeout),
+        ("--run-deadline", &run_deadline),
+    ] {
         options.extend(value.iter().flat_map(|value| [flag, value]));
     }
     if uses_resume(&snapshot.job) {

@@ -64,8 +64,8 @@ pub fn summarize(snapshot: &JobSnapshot) -> String {
     };
     if let (Some(start), Some(end)) = (start, status.completion_time.or(failed_at)) {
         let is_rerun = Continuation::from_job(&snapshot.job).number > 0;
-        let label = if is_rerun { "after a rerun of" } else { "after" };
-        parts.push(format!("{label} {}", format_interval(start, end.0)));
+        let scope = if is_rerun { " in its last run" } else { "" };
+        parts.push(format!("after {}{scope}", format_interval(start, end.0)));
     }
     parts.join(", ")
 }

@@ -94,7 +94,7 @@ fn explains_waiting_jobs() {
         (json!({}), "NotStarted"),
         (json!({"status": {"startTime": EARLIER, "active": 1, "succeeded": 31}}), "is running"),
         (json!({"status": {"startTime": EARLIER, "active": 1}}), "NoRunningPod"),
-        (json!({"spec": {"suspend": true}}), "Try: piecework resume j"),
+        (json!({"spec": {"suspend": true}}), "try: piecework resume j"),
         (json!({"spec": {"managedBy": "a.example/b"}}), "controller a.example/b"),
         (json!({"spec": {"parallelism": 0}}), "spec.parallelism is 0"),
         (json!({"status": {"conditions": [unmet]}, "dependencies": [dependency]}), "why a"),
@@ -182,7 +182,10 @@ fn explains_finished_jobs() {
         (json!({"record": {"outcome": "Interrupted"}}), "job.batch/j was interrupted"),
         (json!({"record": {"outcome": "Active"}}), "last recorded state"),
         (json!({"record": {"dropped": {"attempts": 7}}}), "dropped 7 attempts"),
-        (json!({"status": failed("X"), "pods": [failure]}), "1 item failed with exit code 3: 1"),
+        (
+            json!({"status": failed("X"), "pods": [failure]}),
+            "1 item failed with exit code 3: index 1",
+        ),
         (
             json!({"spec": indexed, "status": {"completedIndexes": "1"}, "pods": [failure]}),
             "!exit code",
@@ -205,13 +208,23 @@ fn renders_failures_safely_with_commands() {
         "job.batch/j failed: 0 succeeded",
         "  X: m",
         "  4 items failed with OOMKilled (exit code 137, memory limit 512Mi, peak 500Mi): \
-         3 (a\\rb), 9 and 2 more",
+         indexes 3 (a\\rb), 9 and 2 more",
         "    | red \\u{1b}[2Jmore\\u{1b}[3",
         "  Could not read nodes (Forbidden).",
-        "Try: piecework logs job/j --failed --data-dir 'my data'",
+        "try: piecework logs job/j --failed --data-dir 'my data'",
         "     piecework rerun j --failed --memory 1Gi --data-dir 'my data'",
     ];
     assert_eq!(explain(&snapshot).to_string().lines().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn suggested_memory_is_above_a_peak_that_passed_the_limit() {
+    let example = json!({
+        "reason": "OOMKilled", "memoryLimitBytes": 100 << 20, "peakMemoryBytes": 367 << 20,
+    });
+    let job = json!({"status": failed("X"), "failures": [{"example": example}]});
+    let commands = explain(&build_snapshot(&job)).commands;
+    assert_eq!(commands, ["piecework rerun j --failed --memory 734Mi"]);
 }
 
 #[test]
@@ -278,7 +291,7 @@ fn names_a_lost_node_and_its_items() {
     check(&[
         (with_node("Unknown"), "is waiting"),
         (with_node("Unknown"), "node n is not responding and holds 1 item: 1"),
-        (with_node("Unknown"), "Try: piecework delete node n"),
+        (with_node("Unknown"), "try: piecework delete node n"),
         (with_node("True"), "!NodeLost"),
         (json!({"pods": [batch]}), "holds 2 items: 3, 4"),
     ]);
@@ -553,12 +566,12 @@ fn shows_the_last_lines_only_of_services_that_have_a_problem() {
     let unready = pod("Running", json!({"running": {"startedAt": EARLIER}}));
     let text = explain_containers(Some("[]"), inspect_service(unready.clone()));
     assert!(text.contains("container c of pod/p is not ready\n    | last\n"), "{text}");
-    assert!(text.contains("Try: piecework logs pod/p -c c\n"), "{text}");
+    assert!(text.contains("try: piecework logs pod/p -c c\n"), "{text}");
 
     let mut ready = unready;
     ready["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
     let text = explain_containers(Some("[]"), inspect_service(ready.clone()));
-    assert!(text.contains("Try: piecework logs pod/p\n") && !text.contains("| last"), "{text}");
+    assert!(text.contains("try: piecework logs pod/p\n") && !text.contains("| last"), "{text}");
 
     let mut restarted = ready;
     restarted["status"]["containerStatuses"][0]["restartCount"] = json!(1);
@@ -593,7 +606,7 @@ fn names_a_running_init_container_but_no_sidecar() {
     snapshot.containers.extend(ContainerExcerpt::from_job_pod(&snapshot.pods[0]));
     let text = explain(&snapshot).to_string();
     assert!(text.contains("init container wait of pod/p is still running after 4s"), "{text}");
-    assert!(text.contains("Try: piecework logs pod/p -c wait\n"), "{text}");
+    assert!(text.contains("try: piecework logs pod/p -c wait\n"), "{text}");
 
     starting["spec"]["initContainers"][0]["restartPolicy"] = json!("Always");
     assert!(ContainerExcerpt::from_job_pod(&from_value(starting).unwrap()).is_none());

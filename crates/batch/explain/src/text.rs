@@ -6,6 +6,8 @@ use piecework_api::duration::format_human;
 pub use piecework_api::quantity::format_size as format_bytes;
 use piecework_batch_api::{attempts::is_command, sweep::Continuation};
 
+/// Starts the commands that a message suggests.
+pub const TRY_LABEL: &str = "try: ";
 /// Entries of a list that are spelled out.
 pub(crate) const MAX_LISTED: usize = 5;
 
@@ -48,7 +50,7 @@ pub fn shorten(text: &str, max_bytes: usize) -> String {
 
 /// Quotes a word for a POSIX shell, if necessary.
 pub fn quote(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=@".contains(&byte);
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=@,".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {
         return word.to_owned();
     }
@@ -59,6 +61,13 @@ pub fn quote(word: &str) -> String {
 pub fn format_command(arguments: &[&str], common: &[String]) -> String {
     let words = arguments.iter().copied().chain(common.iter().map(String::as_str));
     format!("piecework {}", Vec::from_iter(words.map(quote)).join(" "))
+}
+
+/// Returns a line for each suggested command, below one label.
+pub fn format_suggestions(commands: &[String]) -> Vec<String> {
+    let labels = std::iter::once(TRY_LABEL).chain(std::iter::repeat(""));
+    let width = TRY_LABEL.len();
+    labels.zip(commands).map(|(label, command)| format!("{label:width$}{command}")).collect()
 }
 
 /// Names the sweep of `job`: `job/NAME` for a command, and as in kubectl for a manifest.

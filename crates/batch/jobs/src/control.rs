@@ -23,7 +23,10 @@ use piecework_explain::{
 use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
 use serde_json::json;
 
-use crate::{access::job_spec, history::HistoryClient, kueue, requests, sweep::Sweep};
+use crate::{
+    access::job_spec, history::HistoryClient, kueue, requests, suggestion::suggest_for,
+    sweep::Sweep,
+};
 
 /// Returns the newest run of the sweep that a name or UID means.
 ///
@@ -114,18 +117,19 @@ pub async fn set_job_suspended(
                  Workload to false instead"
             ),
             false => neutralize(&format!(
-                "cannot resume job/{name}, which waits for {}; see `piecework why {name}`",
-                entry.describe()
+                "cannot resume job/{name}, which waits for {}; see `{}`",
+                entry.describe(),
+                suggest_for(client, job, &["why", &name])
             )),
         }));
     }
     requests::patch_job_spec(client, job, json!({"suspend": suspend})).await?;
     if let Some(owner) = CustomOwner::from_metadata(&job.metadata) {
-        client.report(&neutralize(&format!("Warning: the operator of {owner} may undo this")));
+        client.warn(&neutralize(&format!("the operator of {owner} may undo this")));
     }
     if let Some(WorkloadLookup::Unreadable(reason)) = entry.map(|entry| entry.workload) {
-        client.report(&neutralize(&format!(
-            "Warning: Kueue may undo this; the Workload of job/{name} could not be read ({reason})"
+        client.warn(&neutralize(&format!(
+            "Kueue may undo this; the Workload of job/{name} could not be read ({reason})"
         )));
     }
     Ok(describe_suspension(&format_title(job), suspend))

@@ -16,7 +16,7 @@ use piecework_batch_api::{
 };
 use piecework_client::{
     path::cluster_path,
-    untyped::{ApiClient, Failure, append_query},
+    untyped::{ApiClient, Failure, append_query, format_warning},
 };
 use piecework_content::api::SHARED_NAMESPACE;
 use piecework_explain::text::{neutralize, shorten};
@@ -107,8 +107,8 @@ pub(crate) async fn pin_registry_tag(client: &ApiClient, job: &mut Job) {
             Err(_) => "did not respond",
         };
     if !is_single_command(job) {
-        client.report(&format!(
-            "Warning: each node chooses its own version of {tag}, because its registry {cause}; \
+        client.warn(&format!(
+            "each node chooses its own version of {tag}, because its registry {cause}; \
              to fix one, use --image {tag}@DIGEST"
         ));
     }
@@ -164,11 +164,11 @@ impl ImageVersions {
     /// Returns a warning that lists the items by version, if there are several.
     pub fn describe_mixture(&self, job: &Job) -> Option<String> {
         let tag = find_movable_tag(job).filter(|_| self.0.len() > 1)?;
-        let mut text = format!(
-            "Warning: the items of job/{} ran different versions of {}:",
+        let mut text = format_warning(format!(
+            "the items of job/{} ran different versions of {}:",
             Continuation::from_job(job).name,
             neutralize(tag)
-        );
+        ));
         for (version, indexes) in &self.0 {
             text.push_str(&format!("\n  {}", neutralize(version)));
             if !indexes.is_empty() {

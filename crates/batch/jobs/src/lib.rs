@@ -36,6 +36,7 @@ pub mod source;
 pub mod status;
 pub mod steering;
 pub mod submit;
+pub mod suggestion;
 pub mod sweep;
 pub mod trigger;
 pub mod usage;

@@ -17,6 +17,7 @@ use crate::{
     build::schedule::find_command_line,
     history::{HistoryClient, parse_job},
     requests::{get_cron_job, get_job, list_typed, parse_cron_job},
+    suggestion::suggest,
 };
 
 /// What a command-line argument means.
@@ -102,8 +103,9 @@ pub async fn resolve_to_job(
     };
     let Some(run) = find_last_run(client, namespace, &name).await? else {
         get_cron_job(client, namespace, &name).await?;
+        let trigger = suggest(client, namespace, &["trigger", &name]);
         return Err(Failure::usage(format!(
-            "cronjob/{name} has no run yet; `piecework trigger {name}` starts one"
+            "cronjob/{name} has no run yet; `{trigger}` starts one"
         )));
     };
     client.report(&format!("Using job/{run}, the last run of cronjob/{name}."));

@@ -35,9 +35,7 @@ pub async fn start_job(client: &ApiClient, namespace: &str, name: &str) -> Resul
     };
     let run = ManualRun { client, namespace, cron_job, last_number: last_number.unwrap_or(0) };
     if run.policy() != "Allow" && history.is_none() {
-        client.report(
-            "Warning: this server may start a scheduled run while the triggered Job is active",
-        );
+        client.warn("this server may start a scheduled run while the triggered Job is active");
     }
     let mut attempt = 1;
     loop {

@@ -171,8 +171,8 @@ pub async fn apply_object(
 /// Records the manifest in its own last-applied annotation.
 fn add_last_applied(client: &ApiClient, desired: &mut Value) -> Result<(), Failure> {
     let text = fit_last_applied(desired).unwrap_or_else(|| {
-        client.report(&format!(
-            "Warning: {} has too many fields to record, so a later apply removes none of them",
+        client.warn(&format!(
+            "{} has too many fields to record, so a later apply removes none of them",
             desired["metadata"]["name"]
         ));
         "{}".to_owned()
@@ -228,8 +228,8 @@ fn read_last_applied(
     live: &Value,
 ) -> Result<Value, Failure> {
     let Some(text) = live["metadata"]["annotations"][LAST_APPLIED].as_str() else {
-        client.report(&format!(
-            "Warning: resource {}/{name} is missing the {LAST_APPLIED} annotation which is \
+        client.warn(&format!(
+            "resource {}/{name} is missing the {LAST_APPLIED} annotation which is \
              required by apply. It will be patched automatically.",
             resource.plural
         ));

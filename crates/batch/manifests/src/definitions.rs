@@ -9,6 +9,7 @@ use piecework_client::{
     },
 };
 use piecework_explain::spelling::find_similar;
+use piecework_jobs::suggestion::suggest;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -108,7 +109,9 @@ pub async fn register(
             let message = conflict["message"].as_str().unwrap_or_default();
             break format!("{message}; change spec.names");
         } else if started.elapsed() >= ESTABLISH_TIMEOUT {
-            break format!("timed out; see `piecework describe crd/{name}`");
+            let describe =
+                suggest(client, client.default_namespace(), &["describe", &format!("crd/{name}")]);
+            break format!("timed out; see `{describe}`");
         }
         sleep(SERVICE_POLL_INTERVAL).await;
         latest = Some(fetch(client, name).await?);

@@ -86,7 +86,7 @@ pub async fn submit_manifest(
         parsed.documents.into_iter().partition(|document| document.kind() == "CronJob");
     let selection = selection::select(others, &Default::default())?;
     for note in &selection.notes {
-        client.report(&format!("Warning: {note}"));
+        client.warn(note);
     }
     let documents = [selection.documents, cron_jobs].concat();
     validate(client, namespace, &documents).await?;

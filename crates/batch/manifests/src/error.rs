@@ -44,15 +44,11 @@ impl RunError {
 impl From<Failure> for RunError {
     fn from(failure: Failure) -> Self {
         let exit_code = classify(&failure);
-        let mut message = failure.to_string();
-        // A single cause is already part of the message.
-        for cause in Some(failure.causes())
-            .filter(|causes| causes.len() > 1 && !failure.is_not_found())
-            .into_iter()
-            .flatten()
-        {
-            message.push_str("\n  ");
-            message.push_str(&cause);
+        let mut message = failure.to_message();
+        // The server joins several causes into one line, in brackets.
+        let causes = failure.causes();
+        if let Some((subject, _)) = message.split_once(": [").filter(|_| causes.len() > 1) {
+            message = format!("{subject}:\n  {}", causes.join("\n  "));
         }
         if crate::webhooks::is_call_failure(&failure) {
             message.push_str(

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use piecework_client::untyped::{format_error, format_help, format_warning};
 use piecework_explain::{
     Argument, Blocker, Cause,
     text::{count, neutralize},
@@ -84,7 +85,7 @@ impl Report {
 
     /// Formats each finding as a warning on one line.
     pub fn format_warnings(&self) -> Vec<String> {
-        let format = |Entry { cause, help, .. }: &Entry| format!("Warning: {cause}; {help}");
+        let format = |Entry { cause, help, .. }: &Entry| format_warning(format!("{cause}; {help}"));
         self.entries.iter().map(format).collect()
     }
 
@@ -125,10 +126,10 @@ impl Report {
     pub fn format(&self, consequence: &str, words: &[String]) -> String {
         let mut text = String::new();
         for Entry { cause, help, .. } in &self.entries {
-            text += &format!("{}\n  help: {}\n", neutralize(cause), neutralize(help));
+            text += &format!("{}\n{}\n", neutralize(cause), format_help(neutralize(help)));
         }
         let total = count(self.entries.len() as u64, "blocker");
-        text += &format!("error: found {total}; {consequence}");
+        text += &format_error(format!("found {total}; {consequence}"));
         let mut arguments = self.list_arguments();
         arguments.retain(
             |each| !matches!(each, Argument::Flag(flag) if words.iter().any(|word| word == flag)),

@@ -71,7 +71,6 @@ impl Workload {
         else {
             return Ok(());
         };
-        let warn = |text: &str| reporter.report(&format!("Warning: {text}"));
         let is_local = matches!(source, GpuSource::Machine(_));
         let supply = match source.read_supply().await {
             result if is_dry_run => result.ok().flatten().filter(DeviceSupply::has_gpus),
@@ -87,7 +86,7 @@ impl Workload {
             (None, None) => {
                 let cause =
                     if is_dry_run { "no GPUs were found" } else { "you may not list nodes" };
-                warn(&format!(
+                reporter.warn(&format!(
                     "assuming {DEFAULT_KIND} because {cause}; choose with --gpus KIND={count}"
                 ));
                 DEFAULT_KIND.to_owned()
@@ -101,7 +100,7 @@ impl Workload {
                      fewer, or check --cdi-spec-dir"
                 )));
             }
-            warn(&format!("no node has {count} {kind}, so the Job waits until one joins"));
+            reporter.warn(&format!("no node has {count} {kind}, so the Job waits until one joins"));
         }
         gpus::apply(&mut job, &kind, count);
         Ok(write_job(object, &job)?)

@@ -21,8 +21,8 @@ pub fn warn_about_early_read(spec: &CommandSpec, reporter: &dyn Reporter) {
     for source in spec.sources.iter().filter(|_| !jobs.is_empty()) {
         if let Source::Lines { file, .. } | Source::Rows { file } = source {
             let file = if source.reads_stdin() { "standard input" } else { file };
-            reporter.report(&neutralize(&format!(
-                "Warning: {file} is read now, not after job/{jobs}; if the list is still to be \
+            reporter.warn(&neutralize(&format!(
+                "{file} is read now, not after job/{jobs}; if the list is still to be \
                  written, wait for it before you submit this Job"
             )));
         }
@@ -56,7 +56,7 @@ pub fn require_source(
         gang::check_options(&trial).and_then(|()| build(&trial, grid.as_ref(), caller, [0; 5]));
     let for_each_line = match built {
         Ok(_) => add("--each-line", "-"),
-        Err(failure) => format!("add --each-line - and correct this {failure}"),
+        Err(failure) => format!("add --each-line - and correct this problem: {failure}"),
     };
     let mut unused = "@@".to_owned();
     while spec.command.iter().any(|word| word.contains(&unused)) {

@@ -15,7 +15,7 @@ use k8s_openapi::api::{
 use kube::ResourceExt;
 use piecework_batch_api::{
     items::batch::{BATCH_ANNOTATION, find_conflicts},
-    sweep::{MANIFESTS_ANNOTATION, find_original_uid},
+    sweep::{MANIFESTS_ANNOTATION, find_original_uid, uses_resume},
 };
 use piecework_client::{
     path::cluster_path,
@@ -23,7 +23,7 @@ use piecework_client::{
         ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
     },
 };
-use piecework_explain::text::{count, format_command};
+use piecework_explain::text::count;
 use piecework_jobs::{
     access::set_annotation,
     authorship::find_other_user,
@@ -34,8 +34,9 @@ use piecework_jobs::{
     history::HistoryClient,
     limits::CLEANUP_TIMEOUT,
     manifest::{read_job, write_job},
-    requests::decode,
+    requests::{decode, get_job},
     resume, service_pods,
+    status::determine_outcome,
     submit::{
         capacity,
         created::{self, CreatedJob, delete},
@@ -48,8 +49,8 @@ use piecework_jobs::{
         ttl,
         upload::check_stored,
     },
-    sweep::SweepBase,
-    sweep::SweepRun,
+    suggestion::suggest,
+    sweep::{SweepBase, SweepRun, refuse_unfinished},
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -230,7 +231,7 @@ impl<'a> Submission<'a> {
                 && !(replaces && failure.has_reason("AlreadyExists"))
                 && !(creates_namespace && matches!(failure.code(), 403 | 404))
             {
-                return Err(submission.describe_rejection(job, failure));
+                return Err(submission.describe_rejection(job, failure).await);
             }
             jobs.push(job.clone());
         }
@@ -297,7 +298,7 @@ impl<'a> Submission<'a> {
     /// Makes the history of a local run keep the logs of the Pods beside its Jobs.
     pub async fn keep_service_logs(&self, reporter: &dyn Reporter) {
         if let Err(failure) = service_pods::keep_logs(self.client, &self.all_jobs).await {
-            reporter.report(&format!("Warning: cannot keep the logs of the services: {failure}"));
+            reporter.warn(&format!("cannot keep the logs of the services: {failure}"));
         }
     }
 
@@ -385,8 +386,7 @@ impl<'a> Submission<'a> {
         if let Some(base) = &self.base {
             base.ensure_current(client, &self.request.namespace).await?;
         }
-        let stored =
-            self.post(&job, "").await.map_err(|failure| self.describe_rejection(&job, failure))?;
+        let stored = self.post_job(&job, "").await?;
         let mut created = CreatedJob::new(&self.resources, stored, original_ttl)?;
         created.is_on_kubernetes = self.is_on_kubernetes;
         created.history = self.history.clone();
@@ -401,7 +401,10 @@ impl<'a> Submission<'a> {
             true => format!("job/{}", created.object.name),
             false => created.object.qualified_name(),
         };
-        reporter.inform(&format!("{name} created{}", server.unwrap_or_default()));
+        // A resume has named its sweep, and the name of this run matters only on a server.
+        if server.is_some() || !uses_resume(&created.job) || created.earlier.is_empty() {
+            reporter.inform(&format!("{name} created{}", server.unwrap_or_default()));
+        }
         self.all_jobs.push(created.clone());
         self.jobs.push(created.clone());
         Ok(gang::create_service(client, &created).await?)
@@ -414,11 +417,8 @@ impl<'a> Submission<'a> {
         if removed > 0 {
             let name =
                 format_name(&earlier.job, &earlier.continuation.name, earlier.continuation.number);
-            let mut arguments = vec!["results", &name, "--dir", &name];
-            if self.request.namespace != self.client.default_namespace() {
-                arguments.extend(["-n", &self.request.namespace]);
-            }
-            let command = format_command(&arguments, &self.request.server_arguments);
+            let command =
+                suggest(self.client, &self.request.namespace, &["results", &name, "--dir", &name]);
             let files = count(removed as u64, "collected file");
             reporter.report(&format!("removed {files} of stale results; for a copy: {command}"));
         }
@@ -439,10 +439,7 @@ impl<'a> Submission<'a> {
             return Ok(Some(caller));
         }
         // Unlike reading the Namespace, this needs no further permission.
-        let admitted = self
-            .post(manifest, "All")
-            .await
-            .map_err(|failure| self.describe_rejection(manifest, failure))?;
+        let admitted = self.post_job(manifest, "All").await?;
         match find_other_user(self.client, &decode(&admitted)?, caller).await? {
             None => Ok(Some(caller)),
             Some(user) if writes_here => Err(RunError::rejected(format!(
@@ -459,22 +456,31 @@ impl<'a> Submission<'a> {
         }
     }
 
-    fn describe_rejection(&self, job: &Value, failure: Failure) -> RunError {
+    async fn post_job(&self, job: &Value, dry_run: &str) -> Result<Value, RunError> {
+        match self.post(job, dry_run).await {
+            Err(failure) => Err(self.describe_rejection(job, failure).await),
+            Ok(stored) => Ok(stored),
+        }
+    }
+
+    async fn describe_rejection(&self, job: &Value, failure: Failure) -> RunError {
         let exists = failure.code() == 409;
+        let namespace = get_namespace(job, &self.request.namespace);
         if let Some(base) = self.base.as_ref().filter(|base| exists && base.newest.is_some()) {
-            return base.describe_conflict().into();
+            return base.describe_conflict(self.client, namespace).into();
         }
         let mut error = RunError::from(failure);
         if exists {
-            let target = format!("job/{}", job["metadata"]["name"].as_str().unwrap_or("NAME"));
-            let namespace = get_namespace(job, &self.request.namespace);
-            let mut arguments = vec!["delete", &target];
-            if namespace != self.client.default_namespace() {
-                arguments.extend(["-n", namespace]);
+            let name = job["metadata"]["name"].as_str().unwrap_or("NAME");
+            // Deleting a Job that is running would end its work. One of this input is rolled back.
+            if let Ok(other) = get_job(self.client, namespace, name).await
+                && determine_outcome(&other).is_none()
+                && self.all_jobs.iter().all(|own| own.job.metadata.uid != other.metadata.uid)
+            {
+                return refuse_unfinished(self.client, &other).into();
             }
-            let command = format_command(&arguments, &self.request.server_arguments);
-            error.message =
-                format!("{}; delete it first with `{command}`, or use another name", error.message);
+            let command = suggest(self.client, namespace, &["delete", &format!("job/{name}")]);
+            error.message += &format!("; delete it first with `{command}`, or use another name");
         } else if has_batch_conflicts(job) {
             error.message += "; to give each item its own Pod, add --batch off";
         }
@@ -545,7 +551,7 @@ async fn clean_up<T>(
         Ok(_) => return true,
         Err(_) => "the request timed out".to_owned(),
     };
-    reporter.report(&format!("failed to delete {name}: {reason}"));
+    reporter.warn(&format!("failed to delete {name}: {reason}"));
     result.is_ok()
 }
 

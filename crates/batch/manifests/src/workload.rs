@@ -435,8 +435,8 @@ impl Workload {
                 {
                     fields::open_stdin(job, false)
                 }
-                (StdinKind::Data, false) if is_new || self.base.is_some() => warn(
-                    "Warning: standard input is not passed on, because only a single item of \
+                (StdinKind::Data, false) if is_new || self.base.is_some() => reporter.warn(
+                    "standard input is not passed on, because only a single item of \
                      `piecework run` can read it; use --each-line - or a file",
                 ),
                 _ => {}
@@ -482,8 +482,8 @@ fn prepare_export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
     notice::set_secret(job, None);
     if fields::uses_host(job) {
         host::set_secret(job, None);
-        reporter.report(
-            "Warning: the manifest omits your variables; only `piecework run` and `piecework \
+        reporter.warn(
+            "the manifest omits your variables; only `piecework run` and `piecework \
              submit` add them",
         );
     }

@@ -50,8 +50,9 @@ impl Queue {
     pub async fn measure(&self, testbed: &Testbed) -> anyhow::Result<Sample> {
         let last = format!("waiting-{}", self.length - 1);
         let why = self.time_command(testbed, &["why", &last], "is waiting").await?;
-        let queue =
-            self.time_command(testbed, &["queue"], &format!(" {} Job", self.length)).await?;
+        // `queue` lists 20 of them.
+        let rest = format!("and {} more Jobs", self.length - 20);
+        let queue = self.time_command(testbed, &["queue"], &rest).await?;
         let history = self.time_command(testbed, &["history"], "waiting-").await?;
         let dashboard = self.time_dashboard(testbed).await?;
         let memory = self.measure_listing(testbed).await?;

@@ -24,14 +24,14 @@ eventually '[ -e started ]'
 if [ $(id -u) != 0 ]; then
     # A shell that has more of one thing and less of another leaves it alone.
     (ulimit -f 1000000; exits 0 piecework submit --host -- true)
-    grep "Warning.*lower limits than this shell (priority, ulimit -t, ulimit -v)" err
+    grep "warning.*lower limits than this shell (priority, ulimit -t, ulimit -v)" err
     compare
     grep 'Restarting your personal server' err
 fi
 # A root without CAP_SYS_RESOURCE needs the replacement too, but nobody needs a second one.
 compare
 compare
-exits 1 grep -E 'Restarting|Warning' <<< "$(cat err)"
+exits 1 grep -E 'Restarting|warning' <<< "$(cat err)"
 touch go
 piecework wait long
 wc -l < runs | equals 1
@@ -39,7 +39,7 @@ wc -l < runs | equals 1
 if [ $(id -u) != 0 ]; then
     kill -KILL $(server_pid)
     exits 0 nice piecework history
-    grep 'Warning.*lower limits than before (priority)' err
+    grep 'warning.*lower limits than before (priority)' err
     exits 0 piecework trigger daily
     grep 'Restarting your personal server' err
 fi

@@ -2,7 +2,7 @@ piecework submit --name a --host -- sh -c 'echo kept; test -e repaired'
 eventually 'has_ended $(server_pid)'
 exits 1 piecework wait a
 piecework logs a 2> notes | equals kept
-exits 1 grep Warning notes
+exits 1 grep warning notes
 has_ended $(server_pid)
 
 idle() { kill $(server_pid); eventually 'has_ended $(server_pid)'; grep Idle ../data/server.json; }
@@ -36,4 +36,4 @@ piecework server --stop
 exits 2 piecework get jobs
 grep 'stopped.*server --start' err
 exits 0 piecework results a
-exits 1 grep Warning <<< "$(cat err)"
+exits 1 grep warning <<< "$(cat err)"

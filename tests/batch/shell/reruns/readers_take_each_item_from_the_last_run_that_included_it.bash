@@ -7,7 +7,7 @@ exits 1 piecework rerun s --index 1
 exits 1 piecework wait s
 grep 'job/s failed: 3 of 4 succeeded' out
 exits 0 piecework why s
-grep '1 item failed with exit code 1: 3 (d)$' out
+grep '1 item failed with exit code 1: index 3 (d)$' out
 grep 'Command: cat' out
 piecework logs s --all | xargs | equals 'a b c'
 

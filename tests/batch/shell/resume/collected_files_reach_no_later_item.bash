@@ -34,4 +34,4 @@ rm -f $(grep -rlx B2 ../data/content)
 echo mine > made/mine
 resume | xargs | equals 'a b c'
 equals b < ~/ran
-grep 'Warning: not uploading made/mine, which may belong to a lost result' ~/err
+grep 'warning: not uploading made/mine, which may belong to a lost result' ~/err

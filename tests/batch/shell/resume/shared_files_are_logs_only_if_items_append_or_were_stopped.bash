@@ -11,10 +11,10 @@ rows
 rows
 echo '# edited' >> s.sh
 exits 0 rows --stale rerun
-grep 'Warning: what those items appended to log stays there' err
+grep 'warning: what those items appended to log stays there' err
 rm log
 exits 0 rows
-grep 'Warning: what finished items wrote to log is gone' err
+grep 'warning: what finished items wrote to log is gone' err
 
 # The failed item writes last, and leaves no record.
 echo 'echo $1 >> $2; [ $1 != 3 -o -e fixed ]' > logger.sh

@@ -6,11 +6,11 @@ use std::time::Duration;
 use piecework_api::custom;
 use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::{
-    Failure,
+    Failure, Reporter,
     discovery::Resources,
     object::{SelectedObject, wait_for_deletion},
 };
-use piecework_jobs::sweep::Sweep;
+use piecework_jobs::{suggestion::suggest, sweep::Sweep};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -43,15 +43,15 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     selected.sort_by_key(|object| object.resource.group == custom::GROUP);
     if matches!(options.cascade.as_str(), "true" | "false") {
         let replacement = if options.cascade == "true" { "background" } else { "orphan" };
-        context.terminal.write_stderr_line(&format!(
-            "warning: --cascade={} is deprecated (boolean value) and can be replaced with \
+        context.terminal.warn(&format!(
+            "--cascade={} is deprecated (boolean value) and can be replaced with \
              --cascade={replacement}.",
             options.cascade
         ));
     }
     if options.force {
-        context.terminal.write_stderr_line(
-            "Warning: Immediate deletion does not wait for confirmation that the running resource \
+        context.terminal.warn(
+            "Immediate deletion does not wait for confirmation that the running resource \
              has been terminated. The resource may continue to run on the cluster indefinitely.",
         );
     }
@@ -119,7 +119,9 @@ async fn note_running_rerun(context: &Context, job: &SelectedObject) {
         && sweep.newest.outcome == JobOutcome::Active
         && sweep.newest.job.metadata.name.as_ref() != Some(name)
     {
-        context.terminal.write_stderr_line(&format!("Warning: a rerun of job/{name} is still running; stop it with `piecework cancel {name}`"));
+        let cancel = suggest(&context.client, &job.namespace, &["cancel", name]);
+        let warning = format!("a rerun of job/{name} is still running; stop it with `{cancel}`");
+        context.terminal.warn(&warning);
     }
 }
 

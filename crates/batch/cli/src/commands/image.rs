@@ -9,12 +9,13 @@ use std::{
 
 use clap::Subcommand;
 use piecework_api::quantity::format_size;
+use piecework_client::untyped::Reporter;
 use piecework_images::{
     ImageStore, Naming, PinCheck,
     server::{NamespaceImages, Progress, SHARED_NAMESPACE},
 };
 
-use crate::output::align::align;
+use crate::terminal::Terminal;
 
 /// Manage container images.
 #[derive(Debug, Clone, Subcommand)]
@@ -135,13 +136,22 @@ async fn run_to(
             }
         }
         ImageCommand::Ls { quiet: false } => {
-            let mut text = String::from("REFERENCE\tIMAGE ID\tSIZE\tAVAILABLE TO\n");
+            let mut rows = Vec::new();
             for (reference, ListedImage { details, scope }) in list(target, true).await? {
                 let details = details.map(|(id, size)| (format_short_id(&id), format_size(size)));
                 let (id, size) = details.unwrap_or_else(|| ("-".into(), "-".into()));
-                text.push_str(&format!("{reference}\t{id}\t{size}\t{scope}\n"));
+                rows.push(vec![
+                    ("REFERENCE", reference),
+                    ("IMAGE ID", id),
+                    ("SIZE", size),
+                    ("AVAILABLE TO", scope),
+                ]);
             }
-            out.write_all(align(&text).as_bytes())?;
+            let terminal = Terminal::standard();
+            if rows.is_empty() {
+                terminal.report("No images are stored.");
+            }
+            out.write_all(terminal.layout.format_table(&rows).as_bytes())?;
         }
         ImageCommand::Rm { references } => {
             for reference in references {
@@ -254,20 +264,18 @@ async fn remove(target: &ImageTarget, reference: &str) -> Result<(), Error> {
         Err(piecework_images::Error::NotFound(_)) if is_removed => return Ok(()),
         result => result?,
     };
-    let mut stderr = std::io::stderr();
+    let terminal = Terminal::standard();
     for name in removal.kept {
-        writeln!(
-            stderr,
+        terminal.report(&format!(
             "A Job or its rerun may need this version, so it stays until the disk fills up; to \
              delete it now: piecework image rm {name}"
-        )?;
+        ));
     }
     if removal.was_published && target.server.is_none() {
-        writeln!(
-            stderr,
-            "Warning: this directory's server keeps its copy of {reference}; to remove that, \
-             repeat the command while the server runs, without --local"
-        )?;
+        terminal.warn(&format!(
+            "this directory's server keeps its copy of {reference}; to remove that, repeat the \
+             command while the server runs, without --local"
+        ));
     }
     Ok(())
 }
@@ -289,7 +297,7 @@ mod tests {
         let target = ImageTarget { store, ..ImageTarget::default() };
         let mut out = Vec::new();
         run_to(&target, ImageCommand::Ls { quiet: false }, &mut out).await.unwrap();
-        assert_eq!(String::from_utf8(out).unwrap(), "REFERENCE  IMAGE ID  SIZE  AVAILABLE TO\n");
+        assert!(out.is_empty());
         let error =
             run_to(&target, ImageCommand::Rm { references: vec!["perl".into()] }, &mut Vec::new())
                 .await

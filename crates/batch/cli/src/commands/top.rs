@@ -22,7 +22,7 @@ use super::select::resolve_namespace;
 use crate::{
     Context, JobAccess, JobQuery,
     options::Scope,
-    output::{align::align_and_cut, sweep_cells::SweepCells},
+    output::{list::Layout, sweep_cells::SweepCells},
 };
 
 /// The version that every metrics-server also has.
@@ -48,7 +48,7 @@ pub struct TopOptions {
     /// Show Jobs or Pods in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Filter by the labels of Pods or nodes, e.g. `job-name=pi`.
+    /// Filter by the labels of Pods or nodes, such as `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     selector: Option<String>,
     /// The order of rows.
@@ -170,7 +170,7 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
     } else if rows.is_empty() {
         terminal.write_stderr_line(&format!("No {noun}s{scope}."));
     } else {
-        terminal.write_result(&format_table(&rows, &options))?;
+        terminal.write_result(&format_table(&rows, &options, terminal.layout))?;
     }
     Failure::combine(failures)
 }
@@ -261,7 +261,7 @@ fn add_percentages(rows: &mut [UsageRow], nodes: &[Arc<Node>]) {
     }
 }
 
-fn format_table(rows: &[UsageRow], options: &TopOptions) -> String {
+fn format_table(rows: &[UsageRow], options: &TopOptions, layout: Layout) -> String {
     let mut lines = Vec::new();
     for row in rows {
         let percent = |value: Option<u64>| {
@@ -279,12 +279,8 @@ fn format_table(rows: &[UsageRow], options: &TopOptions) -> String {
             ("ITEMS", row.sweep.as_ref().map(|sweep| sweep.items.clone())),
             ("COMMAND", row.sweep.as_ref().map(|sweep| sweep.command.clone())),
         ];
-        let (headers, cells): (Vec<_>, Vec<_>) =
-            columns.into_iter().filter_map(|(header, cell)| Some((header, cell?))).unzip();
-        if lines.is_empty() && !options.no_headers {
-            lines.push(headers.join("\t"));
-        }
-        lines.push(cells.join("\t"));
+        let cells = columns.into_iter().filter_map(|(header, cell)| Some((header, cell?)));
+        lines.push(cells.collect());
     }
-    align_and_cut(&lines.join("\n"))
+    if options.no_headers { layout.format_body(&lines) } else { layout.format_table(&lines) }
 }

@@ -17,21 +17,21 @@ use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};
 
 use super::results::table::{TableFormat, format_record};
-use crate::{Context, output::align::align, since::Since};
+use crate::{Context, output::list::Row, since::Since};
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 /// The header in the table and the name in CSV and JSON of each result of [`compute_hours`].
 const COLUMNS: [(&str, &str); 5] = [
-    ("CPU-REQUESTED(h)", "cpu_hours_requested"),
-    ("CPU-USED(h)", "cpu_hours_used"),
-    ("MEMORY-REQUESTED(GiB*h)", "memory_gib_hours_requested"),
-    ("MEMORY-USED(GiB*h)", "memory_gib_hours_used"),
-    ("GPU-REQUESTED(h)", "gpu_hours_requested"),
+    ("CPU-HELD", "cpu_hours_requested"),
+    ("CPU-USED", "cpu_hours_used"),
+    ("MEM-HELD", "memory_gib_hours_requested"),
+    ("MEM-USED", "memory_gib_hours_used"),
+    ("GPU-HELD", "gpu_hours_requested"),
 ];
 const LEGEND: &str = "\
-REQUESTED is what Pods have held, including those that still run.
-USED covers the finished attempts of Jobs: CPU time, and peak memory times run time.
-How busy GPUs were is not measured.";
+HELD is what Pods have requested, including those that still run.
+USED covers the finished attempts of Jobs: CPU time, and peak memory times
+run time. How busy GPUs were is not measured.";
 
 /// Options for `usage`.
 #[derive(Debug, Clone, Args)]
@@ -96,13 +96,14 @@ pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failu
             if rows.is_empty() {
                 terminal.write_stderr_line(&format!("No usage {period}."));
             } else {
-                terminal.write(format_table(rows).as_bytes())?;
+                terminal.write(terminal.layout.format_table(&list_usage_rows(rows)).as_bytes())?;
                 terminal.write_stderr_line(&format!(
                     "\nCore hours, GiB hours and GPU hours {period}.\n{LEGEND}"
                 ));
             }
             if !members.is_empty() {
-                terminal.write(format!("\n{}", format_storage_table(&members)).as_bytes())?;
+                let rows = Vec::from_iter(members.iter().map(build_storage_row));
+                terminal.write(format!("\n{}", terminal.layout.format_table(&rows)).as_bytes())?;
             }
         }
     }
@@ -126,18 +127,10 @@ fn build_storage_object(member: &MemberStorage) -> Value {
     object
 }
 
-fn format_storage_table(members: &[MemberStorage]) -> String {
-    let mut text = "NAMESPACE".to_owned();
-    for (name, _) in list_storage_columns(&MemberStorage::default()) {
-        text += &format!("\t{}", name.to_uppercase());
-    }
-    for member in members {
-        text += &format!("\n{}", neutralize(&member.namespace));
-        for (_, bytes) in list_storage_columns(member) {
-            text += &format!("\t{}", format_bytes(bytes));
-        }
-    }
-    align(&text)
+fn build_storage_row(member: &MemberStorage) -> Row {
+    let columns = list_storage_columns(member).into_iter();
+    let sizes = columns.map(|(name, bytes)| (name, format_bytes(bytes)));
+    [("NAMESPACE", neutralize(&member.namespace))].into_iter().chain(sizes).collect()
 }
 
 /// Returns the amounts of [`COLUMNS`]. `None` means that nothing was measured.
@@ -189,14 +182,13 @@ fn format_csv(mut rows: Vec<UsageRow>, members: &[MemberStorage]) -> Result<Stri
     Ok(lines.join("\n"))
 }
 
-fn format_table(mut rows: Vec<UsageRow>) -> String {
+fn list_usage_rows(mut rows: Vec<UsageRow>) -> Vec<Row> {
     if rows.len() > 1 {
         let mut total = UsageRow { user: "TOTAL".into(), ..UsageRow::default() };
         rows.iter().for_each(|row| total.absorb(row));
         rows.push(total);
     }
-    let headers = COLUMNS.map(|(header, _)| header).join("\t");
-    let mut lines = vec![format!("USER\tNAMESPACE\t{headers}")];
+    let mut lines = Vec::new();
     for row in &rows {
         let names = [&row.user, &row.namespace]
             .map(|name| if name.is_empty() { "-".to_owned() } else { neutralize(name) });
@@ -205,7 +197,8 @@ fn format_table(mut rows: Vec<UsageRow>) -> String {
             Some(hours) if hours > 0.0 && hours < 0.001 => "<0.001".to_owned(),
             Some(hours) => format!("{hours:.3}"),
         });
-        lines.push(format!("{}\t{}", names.join("\t"), amounts.join("\t")));
+        let headers = ["USER", "NAMESPACE"].into_iter().chain(COLUMNS.map(|(header, _)| header));
+        lines.push(headers.zip(names.into_iter().chain(amounts)).collect());
     }
-    align(&lines.join("\n"))
+    lines
 }

@@ -11,7 +11,7 @@ use piecework_batch_api::{attempts::is_command, history::JobOutcome, sweep::Swee
 use piecework_client::{
     path::namespace_path,
     untyped::{
-        Failure, append_query,
+        ApiClient, Failure, Reporter, append_query,
         discovery::Resources,
         limits::RECONNECT_DELAY,
         object::SelectedObject,
@@ -25,6 +25,7 @@ use piecework_jobs::{
     requests,
     scheduled_runs::{check_argument, resolve_to_job},
     status::determine_outcome,
+    suggestion::{suggest, suggest_for},
     sweep::{Sweep, confirm_successes, is_here},
 };
 use piecework_manifests::{error::FAILED, json::format_pretty};
@@ -36,7 +37,7 @@ use super::{
     wait::parse_timeout,
 };
 use crate::{
-    Context, JobAccess, JobQuery, ServerFlags,
+    Context, JobAccess, JobQuery,
     limits::{MAX_CONCURRENT_WAITS, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT},
     options::WaitOptions,
     output::job_summary::JobSummary,
@@ -102,7 +103,7 @@ impl AwaitedJob {
         }
     }
 
-    fn format_line(&self) -> String {
+    fn format_line(&self, client: &ApiClient) -> String {
         let JobSummary { name, state, items, succeeded, .. } = self.summarize();
         let (title, [reason, message]) = (format_title(&self.job), self.find_cause());
         let cause = match items.filter(|_| is_command(&self.job.metadata)) {
@@ -111,7 +112,10 @@ impl AwaitedJob {
         };
         match state {
             JobState::Complete => format!("{title} completed\n"),
-            JobState::Failed => format!("{title} failed: {cause}; see `piecework why {name}`\n"),
+            JobState::Failed => {
+                let why = suggest_for(client, &self.job, &["why", &name]);
+                format!("{title} failed: {cause}; see `{why}`\n")
+            }
             JobState::Cancelled => format!("{title} was cancelled\n"),
             _ => format!("{title} was deleted or interrupted before it finished\n"),
         }
@@ -154,11 +158,7 @@ pub fn report_unreachable(terminal: &Terminal, options: &WaitOptions, message: &
 /// # Errors
 ///
 /// Fails if the options are invalid, a Job's outcome cannot be determined, or the timeout expires.
-pub async fn wait(
-    context: &Context,
-    options: &WaitOptions,
-    server: &ServerFlags,
-) -> Result<u8, Failure> {
+pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failure> {
     let limit = options.timeout.as_deref().map(parse_timeout).transpose()?;
     let start = Instant::now();
     // Look up every Job first, so that a mistyped name is reported at once.
@@ -211,10 +211,10 @@ pub async fn wait(
         if options.output.is_some() {
             context.terminal.write_result(&job.format_json())?;
         } else if has_ended {
-            context.terminal.write_result(&job.format_line())?;
+            context.terminal.write_report(&job.format_line(&context.client))?;
         }
         if has_ended && collects_files(&job.job) {
-            let reader = server.suggest_results(&context.client, &namespace, &summary.name);
+            let reader = suggest(&context.client, &namespace, &["results", &summary.name]);
             let hint = format!("to download its files: {reader} --dir DIR");
             context.terminal.write_stderr_line(&hint);
         }
@@ -324,7 +324,7 @@ async fn wait_for_end(context: &Context, job: &mut AwaitedJob) -> Result<(), Fai
         if !failure.is_retryable() {
             return Err(failure);
         } else if is_new {
-            context.terminal.write_stderr_line(&format!("{failure}; still waiting"));
+            context.terminal.report(&format!("{failure}; still waiting"));
         }
         sleep(RECONNECT_DELAY).await;
     }

@@ -1,24 +1,9 @@
 //! The options that give a command its items.
 
-use clap::{
-    Arg, ArgMatches, Args, Command, FromArgMatches, builder::NonEmptyStringValueParser,
-    error::ErrorKind,
-};
+use clap::{ArgMatches, Args, Command, FromArgMatches, builder::NonEmptyStringValueParser};
 use piecework_api::InvalidValue;
 use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::build::sources::Source;
-
-/// Options of GNU parallel, and what to use instead.
-const UNSUPPORTED: [(&str, &str); 8] = [
-    ("arg-file", "--each-line FILE"),
-    ("colsep", "--each-row FILE, for CSV or TSV with a header"),
-    ("header", "--each-row FILE, for CSV or TSV with a header"),
-    ("link", "--each-row FILE, with one column for each list"),
-    ("halt", "--max-fails N"),
-    ("joblog", "`piecework results JOB -o csv` afterwards"),
-    ("results", "`piecework results JOB --dir DIR` afterwards"),
-    ("pipe", "split(1), and --each-line for the names of the parts"),
-];
 
 /// The sources of a command's items, and how their values enter the command.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -57,9 +42,7 @@ struct ItemFlags {
 
 impl Args for ItemOptions {
     fn augment_args(command: Command) -> Command {
-        ItemFlags::augment_args(command).args(UNSUPPORTED.map(|(name, _)| {
-            Arg::new(name).long(name).num_args(0..=1).hide(true).help_heading("Unsupported")
-        }))
+        ItemFlags::augment_args(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -69,10 +52,6 @@ impl Args for ItemOptions {
 
 impl FromArgMatches for ItemOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        if let Some((name, fix)) = UNSUPPORTED.iter().find(|(name, _)| matches.contains_id(name)) {
-            let message = format!("--{name} is not supported; use {fix}\n");
-            return Err(clap::Error::raw(ErrorKind::UnknownArgument, message));
-        }
         let ItemFlags { each, each_line, each_row, array, null, shell, replace } =
             ItemFlags::from_arg_matches(matches)?;
         let lines =
@@ -108,5 +87,13 @@ fn parse_values(text: &str) -> Result<Source, InvalidValue> {
         .ok_or_else(|| {
             InvalidValue::new("expected a name and its values, such as rate=0.1,0.01")
         })?;
+    // No shell expands a pattern after the `=`, and the one item would get it as text.
+    if (values.contains("*.") || values.contains("/*")) && !values.contains(',') {
+        return Err(InvalidValue::new(format!(
+            "this takes a list, not a pattern; for an item per file, put `ls {values} |` before \
+             the command, and use --each-line - and {{}}. A pattern that is meant as text can \
+             stand in the command itself"
+        )));
+    }
     Ok(Source::Values { name: name.into(), values: values.split(',').map(Into::into).collect() })
 }

@@ -106,7 +106,7 @@ fn mistakes_in_items_show_the_right_spelling() {
         ("--each-line f -- e {2}", "a", "--each-row"),
         ("--each-line f -- e {%}", "a", "--gpus"),
         ("--each-line f -- e {=s/a/b/=}", "a", "--shell"),
-        ("--each-line f --colsep , -- e", "a", "--each-row"),
+        ("--each f=*.wav -- e {f}", "", "ls *.wav |"),
         ("--each-line f -- e", "a\0b", "add -0"),
         ("--each-row f -- e", "a,b\n1,2\n3\n", "row 3 has 1"),
         ("--each-row f -- e", "1,2\n", "only one row"),

@@ -2,15 +2,10 @@
 
 use std::io::Write;
 
-use console::{measure_text_width, truncate_str};
 use tabwriter::TabWriter;
 
 /// Spaces between a column's widest cell and the next column.
 const PADDING: usize = 2;
-/// The width of a list of Jobs, in terminal columns.
-const MAX_LINE_WIDTH: usize = 100;
-/// What [`align_and_cut`] leaves of a cell, however wide the others are.
-const MIN_CUT_WIDTH: usize = 10;
 
 /// Replaces tabs with spaces. A column spans the consecutive lines that have a tab-terminated cell
 /// at its position.
@@ -26,28 +21,9 @@ pub fn align(text: &str) -> String {
         .collect()
 }
 
-/// Like [`align`], but cuts the last cell of a line that is too wide. Names stay whole.
-pub fn align_and_cut(text: &str) -> String {
-    let mut table = String::new();
-    for (line, source) in align(text).lines().zip(text.lines()) {
-        let last_cell = source.rsplit('\t').next().unwrap_or_default();
-        let start = measure_text_width(line).saturating_sub(measure_text_width(last_cell));
-        table.push_str(&truncate_str(line, MAX_LINE_WIDTH.max(start + MIN_CUT_WIDTH), "..."));
-        table.push('\n');
-    }
-    table
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn cuts_only_the_last_cell() {
-        let long = "é".repeat(120);
-        assert_eq!(align_and_cut(&format!("a\t{long}")), format!("a  {}...\n", "é".repeat(94)));
-        assert_eq!(align_and_cut(&format!("{long}\tb")), format!("{long}  b\n"));
-    }
 
     #[test]
     fn aligns_columns() {

@@ -2,7 +2,9 @@
 
 pub mod align;
 pub mod job_summary;
+pub mod list;
 pub(crate) mod progress_bar;
+pub mod style;
 pub mod sweep_cells;
 pub mod table;
 

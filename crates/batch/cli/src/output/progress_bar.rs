@@ -2,7 +2,8 @@
 
 use std::{fmt, time::Duration};
 
-use indicatif::{ProgressBar, ProgressState, ProgressStyle};
+use indicatif::{ProgressBar, ProgressState, ProgressStyle, WeakProgressBar};
+use parking_lot::Mutex;
 use piecework_api::duration::format_human;
 use piecework_jobs::{collect::Downloader, status::ItemCounts};
 
@@ -13,9 +14,22 @@ const BAR_TEMPLATE: &str = "{spinner:.cyan} {bar:20.green/dim} {pos}/{len} {deta
 /// The columns of [`BAR_TEMPLATE`] without its numbers and message.
 const BAR_COLUMNS: usize = 25;
 
+/// The bar that is on the screen. A process shows one at a time.
+static CURRENT: Mutex<Option<WeakProgressBar>> = Mutex::new(None);
+
+/// Hides the bar during `write`, which would otherwise leave a copy of it on the screen.
+pub fn suspend<T>(write: impl FnOnce() -> T) -> T {
+    let bar = CURRENT.lock().as_ref().and_then(WeakProgressBar::upgrade);
+    match bar {
+        Some(bar) => bar.suspend(write),
+        None => write(),
+    }
+}
+
 /// Creates a spinner, which [`show_counts`] turns into a bar.
 pub fn create() -> ProgressBar {
     let bar = ProgressBar::new_spinner();
+    *CURRENT.lock() = Some(bar.downgrade());
     show_text(&bar, String::new());
     bar.enable_steady_tick(TICK);
     bar

@@ -135,7 +135,7 @@ pub async fn submit_and_follow(
         if let Err(failure) =
             Box::pin(files.ensure_unedited(&context.client, &namespace, &uid)).await
         {
-            progress.print_note(&failure.to_string());
+            progress.print_note(&failure.to_message());
             code = REJECTED;
         }
     }
@@ -171,12 +171,12 @@ async fn follow_jobs(
     let jobs = &submission.jobs;
     if request.submit.detach {
         if let Some(cron_job) = &submission.cron_job {
-            schedule::print(cron_job, context.clock.now(), request, progress);
+            schedule::print(context, cron_job, request, progress);
         }
         for job in jobs {
             print_submitted(request, &job.job, progress);
             if collects_files(&job.job) {
-                let reader = request.suggest_results(&context.client, &job.object);
+                let reader = super::suggest_results(&context.client, &job.object);
                 progress.print_note(&format!("to download its files later: {reader} --dir DIR"));
             }
         }
@@ -305,6 +305,6 @@ fn report_failure(progress: &Progress, failure: &Failure) -> u8 {
     if matches!(failure, Failure::ClosedPipe) {
         return CLOSED_PIPE;
     }
-    progress.print_note(&failure.to_string());
+    progress.print_note(&failure.to_message());
     FAILED
 }

@@ -56,10 +56,10 @@ impl RunFiles {
         let problems = Vec::from_iter(
             [&whole, &self.checked].into_iter().filter_map(|one| one.as_ref().err()),
         );
-        problems.iter().for_each(|problem| progress.print_note(&problem.to_string()));
+        problems.iter().for_each(|problem| progress.print_note(&problem.to_message()));
         match &request.scratch_history {
             None if !problems.is_empty() => {
-                let reader = request.suggest_results(client, job);
+                let reader = super::suggest_results(client, job);
                 let purpose = match downloader.has_shared_paths() {
                     true => "give each item its own directory",
                     false => "download the files again",
@@ -70,7 +70,8 @@ impl RunFiles {
                 history.is_needed.store(true, Relaxed);
                 let flags =
                     ServerFlags { data_dir: Some(history.kept_path.clone()), ..Default::default() };
-                let reader = flags.suggest_results(client, &job.namespace, &job.name);
+                let client = client.clone().with_server_arguments(flags.to_arguments());
+                let reader = super::suggest_results(&client, job);
                 let path = history.kept_path.display();
                 progress.print_note(&format!("the results are kept until you delete {path}"));
                 progress.print_note(&format!("to download the files again: {reader} --dir DIR"));

@@ -25,13 +25,13 @@ use piecework_batch_api::{
 };
 use piecework_client::{
     path::cluster_path,
-    untyped::{ApiClient, Failure, Reporter},
+    untyped::{ApiClient, Failure, Reporter, format_error},
 };
 use piecework_explain::{
     Cause, Explanation, JobSnapshot, JobState, describe_operator_hold, describe_unready_nodes,
     explain,
     startup::find_pod_blocker,
-    text::{format_command, neutralize, quote},
+    text::{format_suggestions, neutralize},
 };
 use piecework_images::ImageProblem;
 use piecework_jobs::{
@@ -58,6 +58,7 @@ use piecework_jobs::{
         stop::keeps_job,
         updates::{WatchUpdate, WatchUpdates, watch_jobs},
     },
+    suggestion::suggest_for,
     sweep::add_archived_successes,
     watch::Update,
     why::add_services,
@@ -296,7 +297,7 @@ impl JobFollower {
             }
             RunEvent::Finished(_, Err(failure)) => {
                 self.is_output_incomplete = true;
-                progress.print_note(&format!("cannot read the results: {failure}"));
+                progress.print_note(&format_error(format!("cannot read the results: {failure}")));
             }
         }
     }
@@ -518,7 +519,9 @@ impl JobFollower {
                 self.report_once(index, ProblemKey::Other(IMAGE_HINT.into()), IMAGE_HINT, progress);
             }
         }
-        if let Some(note) = explain_unplaced_member(&self.jobs[index].job, pod) {
+        let FollowedJob { job, created, .. } = &self.jobs[index];
+        let cancel = || suggest_for(&self.client, job, &["cancel", &created.object.name]);
+        if let Some(note) = explain_unplaced_member(job, pod, cancel) {
             self.report_once(index, ProblemKey::Other(note.clone()), &note, progress);
         }
     }
@@ -580,8 +583,8 @@ impl JobFollower {
                 launcher::MISSING_SHELL => "",
                 _ => ", or add --keep-entrypoint if these are arguments for its entrypoint",
             };
-            progress
-                .print_note(&format!("error: {message}; check the command and its image{hint}"));
+            let problem = format!("{message}; check the command and its image{hint}");
+            progress.print_note(&format_error(problem));
             self.report_files(progress);
             return REJECTED;
         }
@@ -593,25 +596,25 @@ impl JobFollower {
             }
             let mut images = job.images.clone();
             if let Err(failure) = Box::pin(images.add_kept(&self.client, &job.job)).await {
-                progress.print_note(&format!("Warning: cannot compare images: {failure}"));
+                progress.warn(&format!("cannot compare images: {failure}"));
             }
             if let Some(warning) = images.describe_mixture(&job.job) {
                 progress.print_note(&warning);
             }
             if let Err(failure) = job.missing.clone().ensure_empty(&self.client, &job.job) {
-                progress.print_note(&failure.to_string());
+                progress.print_note(&failure.to_message());
             }
         }
         let has_all_files = self.report_files(progress);
         let reader = self.suggest_reader();
         if self.is_output_incomplete {
-            progress.print_note(&format!("error: the output is incomplete; try `{reader}`"));
+            progress.print_note(&format_error(format!("the output is incomplete; try `{reader}`")));
             return FAILED;
         }
         if self.output.has_repeated_stdout() && !self.request.output.line_buffer {
             let problem =
                 format!("stdout has several attempts; `{reader}` prints the successful one");
-            progress.print_note(&format!("error: {problem}"));
+            progress.print_note(&format_error(problem));
             return FAILED;
         }
         if has_all_files && self.jobs.iter().all(FollowedJob::is_complete) {
@@ -623,23 +626,27 @@ impl JobFollower {
 
     /// Returns the command that prints the run's output again.
     pub fn suggest_reader(&self) -> String {
-        match &self.jobs[..] {
-            [only] if is_command_job(&only.job) => {
-                self.request.suggest_results(&self.client, &only.created.object)
+        let readers = self.jobs.iter().map(|FollowedJob { job, created, .. }| {
+            let object = &created.object;
+            match is_command_job(job) {
+                true => super::suggest_results(&self.client, object),
+                false => suggest_for(
+                    &self.client,
+                    job,
+                    &["logs", &format!("job/{}", object.name), "--all"],
+                ),
             }
-            _ => "piecework logs job/NAME --all".to_owned(),
-        }
+        });
+        Vec::from_iter(readers).join("; ")
     }
 
     /// Says that the Jobs go on without this process, and how to get their results.
     pub fn report_detachment(&self, progress: &Progress) {
         progress.finish();
-        for FollowedJob { created, job, .. } in &self.jobs {
-            let CreatedJob { object, .. } = created;
+        for FollowedJob { job, .. } in &self.jobs {
             let name = Continuation::from_job(job).name;
-            let flags = self.format_server_flags(&object.namespace);
-            let wait = format_command(&["wait", &format!("job/{name}")], &flags);
-            let results = format_command(&["results", &name], &flags);
+            let wait = suggest_for(&self.client, job, &["wait", &format!("job/{name}")]);
+            let results = suggest_for(&self.client, job, &["results", &name]);
             let files = if collects_files(job) { " --dir DIR" } else { "" };
             progress.print_note(&format!(
                 "detached: job/{name} continues on the server; for its results: {wait} && \
@@ -672,13 +679,11 @@ impl JobFollower {
                 }
             };
             let counted = timeout(CLEANUP_TIMEOUT, counting).await;
-            let flags = self.format_server_flags(&object.namespace);
             let sweep = SweepStatus::from_job(&job, JobOutcome::Interrupted);
-            let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
             let lacks_objects = find_manifests(&job).is_some_and(|paths| paths.is_empty());
             let advice = match self.request.resumes || lacks_objects {
                 true => "repeat this command".to_owned(),
-                false => format!("piecework rerun {} --failed{flags}", sweep.name),
+                false => suggest_for(&self.client, &job, &["rerun", &sweep.name, "--failed"]),
             };
             progress.print_note(&format!(
                 "{}{} of {} succeeded; to continue: {advice}",
@@ -689,11 +694,6 @@ impl JobFollower {
         }
     }
 
-    fn format_server_flags(&self, namespace: &str) -> Vec<String> {
-        let flag = (namespace != self.client.default_namespace()).then_some(namespace);
-        self.request.server_flags.to_arguments(flag)
-    }
-
     /// Prints the commands that show the logs of the services, after one has ended the run.
     pub async fn suggest_service_logs(&self, context: &Context, progress: &Progress) {
         if let Some(job) = self.jobs.last().filter(|job| find_manifests(&job.job).is_some())
@@ -701,7 +701,7 @@ impl JobFollower {
             && let Some(explanation) = self.explain(context, job).await
             && !explanation.commands.is_empty()
         {
-            progress.print_note(&format!("Try: {}", explanation.commands.join("\n     ")));
+            progress.print_note(&format_suggestions(&explanation.commands).join("\n"));
         }
     }
 
@@ -714,7 +714,7 @@ impl JobFollower {
     ) -> LocalBoxFuture<'a, Option<Explanation>> {
         let reading = async move {
             let object = &job.created.object;
-            let arguments = self.format_server_flags(&object.namespace);
+            let arguments = self.client.list_scope_arguments(&object.namespace);
             let snapshot =
                 read_job(context, &object.namespace, &object.name, &arguments).await.ok()?;
             let snapshot = add_services(&self.client, snapshot, &self.service_selectors).await;

@@ -7,6 +7,7 @@ use std::{convert::Infallible, future::pending, pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, future::join};
 use nix::sys::signal::Signal;
+use piecework_client::untyped::Reporter;
 use piecework_explain::text::count;
 use piecework_jobs::{
     access::pod_spec,
@@ -44,7 +45,7 @@ pub async fn stop(
         let are_commands = jobs.iter().all(|job| is_command_job(&job.job));
         let parts = if are_commands { "items" } else { "Pods" };
         if signal.is_some() {
-            progress.set_status(format!(
+            progress.inform(&format!(
                 "interrupted: stopping the Job; waiting up to {grace_period}s for its {parts} to \
                  exit (press Ctrl-C again to force)"
             ));
@@ -87,9 +88,7 @@ pub async fn stop(
         }
         match removed {
             Some(Ok(())) => {}
-            Some(Err(failure)) => {
-                progress.print_note(&format!("failed to stop the Job: {failure}"))
-            }
+            Some(Err(failure)) => progress.warn(&format!("failed to stop the Job: {failure}")),
             None => progress.print_note(&format!("timed out waiting for the {parts} to exit")),
         }
     }

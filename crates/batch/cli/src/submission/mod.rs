@@ -25,20 +25,21 @@ use futures::{Stream, StreamExt, future::LocalBoxFuture, stream};
 use jiff::SignedDuration;
 use nix::sys::signal::Signal;
 use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
-use piecework_jobs::{output::reader::OutputOrder, submit::request::SubmitRequest};
+use piecework_jobs::{
+    output::reader::OutputOrder, submit::request::SubmitRequest, suggestion::suggest,
+};
 use piecework_manifests::{
     error::{COMPLETE, FAILED, INTERRUPTED, RunError},
     submission::Submission,
     workload::Workload,
 };
 use progress::Progress;
-
-use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT, terminal::Terminal};
-
 pub use rerun::{RerunSelection, prepare_rerun};
 pub use workload::{
     AdaptOptions, FieldOptions, ManifestFormat, ManifestSources, load_workload, print_workload,
 };
+
+use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT, terminal::Terminal};
 
 /// The options that choose how a run prints output.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
@@ -108,11 +109,9 @@ pub struct ScratchHistory {
     pub kept_path: PathBuf,
 }
 
-impl RunRequest {
-    /// Returns the `results` command for `job`.
-    fn suggest_results(&self, client: &ApiClient, job: &SelectedObject) -> String {
-        self.server_flags.suggest_results(client, &job.namespace, &job.name)
-    }
+/// Returns the `results` command for `job`.
+fn suggest_results(client: &ApiClient, job: &SelectedObject) -> String {
+    suggest(client, &job.namespace, &["results", &job.name])
 }
 
 /// Creates the workload, follows it unless it is detached, and returns the exit code.
@@ -144,7 +143,7 @@ pub(crate) async fn run_with_context(
     // The end of the stream must not count as an interrupt.
     let mut interrupts = pin!(interrupts.chain(stream::pending()));
     let Ok(mut progress) = Progress::start(&context.terminal)
-        .inspect_err(|failure| context.terminal.write_stderr_line(&failure.to_string()))
+        .inspect_err(|failure| context.terminal.write_stderr_line(&failure.to_message()))
     else {
         return FAILED;
     };
@@ -172,11 +171,13 @@ pub(crate) async fn run_with_context(
 pub fn check(
     client: kube::Client,
     mut workload: Workload,
-    mut request: SubmitRequest,
+    request: RunRequest,
 ) -> LocalBoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
         let terminal = Terminal::standard();
-        let client = ApiClient::new(client, terminal.clone());
+        let client =
+            Context::new(client, terminal.clone()).for_server(&request.server_flags).client;
+        let mut request = request.submit;
         workload.is_only_checked = true;
         // A resume must not wait for a running Job.
         request.detach |= !workload.reads_stdin();

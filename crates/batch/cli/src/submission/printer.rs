@@ -168,7 +168,7 @@ impl PrinterThread {
         match (message, &self.bar) {
             (PrinterMessage::Output(_), _) if self.has_failed => {}
             (PrinterMessage::Output(bytes), _) => {
-                match self.write_above_spinner(|| self.terminal.write(&bytes)) {
+                match self.terminal.write(&bytes) {
                     // Discard output to a closed terminal. The following SIGHUP stops the run
                     // gracefully, unless the signal is ignored.
                     Ok(()) | Err(Failure::ClosedTerminal) => {}
@@ -178,14 +178,12 @@ impl PrinterThread {
                     }
                 }
             }
-            (PrinterMessage::ErrorOutput(bytes), _) => {
-                self.write_above_spinner(|| self.terminal.write_stderr(&bytes))
-            }
+            (PrinterMessage::ErrorOutput(bytes), _) => self.terminal.write_stderr(&bytes),
             (PrinterMessage::Counts(counts), Some(bar)) => progress_bar::show_counts(bar, counts),
             (PrinterMessage::Counts(_), None) => {}
             (PrinterMessage::Status(text), Some(bar)) => progress_bar::show_text(bar, text),
             (PrinterMessage::Status(text) | PrinterMessage::Note(text), _) => {
-                self.write_above_spinner(|| self.terminal.write_stderr_line(&text))
+                self.terminal.write_stderr_line(&text)
             }
             (PrinterMessage::Activity(text), _) => {
                 if !self.is_mid_line {
@@ -198,13 +196,6 @@ impl PrinterThread {
             (PrinterMessage::Finish, _) => {
                 self.bar.take().iter().for_each(ProgressBar::finish_and_clear)
             }
-        }
-    }
-
-    fn write_above_spinner<T>(&self, write: impl FnOnce() -> T) -> T {
-        match &self.bar {
-            Some(bar) => bar.suspend(write),
-            None => write(),
         }
     }
 }

@@ -7,6 +7,7 @@ use piecework_jobs::{
     collect::collects_files,
     rerun::RerunSpec,
     scheduled_runs::{check_argument, require_job},
+    suggestion::suggest,
     sweep::{ItemSelection, Sweep},
 };
 use piecework_manifests::{error::RunError, rerun::prepare, workload::Workload};
@@ -70,7 +71,8 @@ pub fn prepare_rerun<'a>(
             None if failed => ItemSelection::Unsuccessful,
             None => ItemSelection::All,
         };
-        let client = Context::new(client, request.output.open_terminal()).client;
+        let context = Context::new(client, request.output.open_terminal());
+        let client = context.for_server(&request.server_flags).client;
         let job = require_job(&client, &request.submit.namespace, &job).await?;
         let spec = RerunSpec { job, selection, changes: changes.into() };
         let workload =
@@ -86,7 +88,7 @@ pub fn prepare_rerun<'a>(
             let sweep = Sweep::find(&client.silence(), namespace, &spec.job).await?;
             let is_rerun = sweep.newest.job.metadata.name.as_ref() == Some(&spec.job);
             let name = if is_rerun { sweep.name() } else { &spec.job };
-            let reader = request.server_flags.suggest_results(&client, namespace, name);
+            let reader = suggest(&client, namespace, &["results", name]);
             let note = match collects_files(&sweep.newest.job) {
                 true => format!("to get the output and files of all items: {reader} --dir DIR"),
                 false => format!("to get the output of all items: {reader}"),

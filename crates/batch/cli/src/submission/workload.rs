@@ -1,10 +1,11 @@
 //! Loads the objects of a run from a command line, and prints them for `--dry-run`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use piecework_api::InvalidValue;
 use piecework_client::untyped::Failure;
-use piecework_jobs::caller::Caller;
+use piecework_explain::text::quote;
+use piecework_jobs::{build::sources::Source, caller::Caller};
 use piecework_manifests::{
     adapt::{Adaptations, FieldOverride},
     error::{COMPLETE, RunError},
@@ -97,9 +98,12 @@ pub struct FieldOptions {
 
 fn parse_named_path(text: &str) -> Result<(String, PathBuf), InvalidValue> {
     let parts = text.split_once('=').filter(|(name, path)| !name.is_empty() && !path.is_empty());
-    parts
-        .map(|(name, path)| (name.into(), path.into()))
-        .ok_or_else(|| InvalidValue::new("expected NAME=PATH"))
+    parts.map(|(name, path)| (name.into(), path.into())).ok_or_else(|| {
+        InvalidValue::new(match is_mount(text) {
+            true => format!("expected NAME=PATH; for a command, use --mount {}", quote(text)),
+            false => "expected NAME=PATH".to_owned(),
+        })
+    })
 }
 
 impl From<AdaptOptions> for Adaptations {
@@ -132,6 +136,10 @@ pub async fn load_workload(
     let reading = ReadOptions { recursive, variables, filter, no_devices, command_line };
     let workload =
         read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
+            (Some(word), true) if is_program_name(word) => Err(Failure::usage(format!(
+                "there is no manifest {word:?}; to run a command, use `--host -- COMMAND` or \
+                 `--image IMAGE -- COMMAND`"
+            ))),
             (Some(_), true) => {
                 Workload::read_manifests(&files, &reading, &Terminal::standard()).map(Some)
             }
@@ -141,16 +149,7 @@ pub async fn load_workload(
                 item_input::warn_about_early_read(&spec, &Terminal::standard());
                 Workload::from_command(&spec, &caller)
             }
-            (Some(file), false) if options.upload.is_some() || !options.collect.is_empty() => {
-                Err(Failure::usage(format!(
-                    "--upload and --collect cannot be combined with the manifest {file:?}; put -- \
-                     before the command, and quote patterns so that your shell does not expand them"
-                )))
-            }
-            (Some(file), false) => Err(Failure::usage(format!(
-                "Job options cannot be combined with the manifest {file:?}; set them in that \
-                 file, or put -- before {file:?} if it is the command"
-            ))),
+            (Some(file), false) => Err(explain_stray_argument(file, &options)),
             (None, true) => Err(Failure::usage(
                 "nothing to run; pass a manifest file, or a command as in `--image busybox -- echo \
                  hello`",
@@ -159,6 +158,39 @@ pub async fn load_workload(
         .await?;
     let message = "the input has no items, so there is nothing to run and no Job".to_owned();
     workload.ok_or(RunError { message, exit_code: COMPLETE })
+}
+
+/// Returns whether `word` has the form of Docker's `-v SRC:DST`.
+fn is_mount(word: &str) -> bool {
+    word.split_once(":/").is_some_and(|(_, path)| !path.starts_with('/'))
+}
+
+/// Returns whether `word` is not a file, and does not look like the path of one.
+fn is_program_name(word: &str) -> bool {
+    word != "-" && !word.contains(['.', '/']) && !Path::new(word).exists()
+}
+
+/// Says what the user may have meant by `word`, which is neither an option nor after `--`.
+fn explain_stray_argument(word: &str, options: &CommandOptions) -> Failure {
+    let has_list = options.items.sources.iter().any(|each| matches!(each, Source::Lines { .. }));
+    Failure::usage(if is_mount(word) {
+        format!("unexpected argument {word:?}; for Docker's -v, use --mount {}", quote(word))
+    } else if options.upload.is_some() || !options.collect.is_empty() {
+        format!(
+            "--upload and --collect cannot be combined with the manifest {word:?}; put -- before \
+             the command, and quote patterns so that your shell does not expand them"
+        )
+    } else if has_list && !options.command.is_empty() {
+        format!(
+            "unexpected argument {word:?}; --each-line reads one file that lists the items. For an \
+             item per file, put `ls FILES |` before the command, and use --each-line -"
+        )
+    } else {
+        format!(
+            "Job options cannot be combined with the manifest {word:?}; set them in that file, or \
+             put -- before {word:?} if it is the command"
+        )
+    })
 }
 
 /// Prints the objects to stdout as a manifest, or their commands. Objects without a namespace get

@@ -20,7 +20,7 @@ async fn why_falls_back_to_pods_and_their_logs() {
     server.set_pod_status("pi-a", "Failed", json!({"terminated": {"exitCode": 3}})).await;
     server.set_job_status("pi", TestServer::failed_status()).await;
     let text = server.run_ok("why pi -n default").await;
-    for phrase in ["exit code 3", "| first line of pi-a", "rerun pi --failed -n default"] {
+    for phrase in ["exit code 3", "| first line of pi-a", "rerun pi --failed\n"] {
         assert!(text.contains(phrase), "{text}");
     }
 }
@@ -64,7 +64,7 @@ async fn wait_and_why_print_the_documented_json() {
     });
     let missing = json!({
         "name": "typo", "namespace": "default", "state": "NotFound",
-        "message": "error: job/typo was not found",
+        "message": "job/typo was not found",
     });
     for (arguments, expected) in
         [("pi --timeout=0", json!([waiting])), ("typo pi", json!([missing, waiting]))]

@@ -85,7 +85,7 @@ async fn apply_rejects_bad_annotations_and_stale_versions() {
     assert!(
         apply(&format!("resourceVersion: '{version}', labels: {{a: old}}"))
             .await
-            .contains("(Conflict)")
+            .contains("has been modified")
     );
     change(json!({"metadata": {"annotations": {LAST_APPLIED: "[]"}}})).await;
     assert!(apply("labels: {}").await.contains("is not a JSON object"));
@@ -129,7 +129,7 @@ async fn apply_reports_errors_and_continues() {
         output.err
     );
     assert!(
-        output.err.contains("Error from server (Invalid): Job.batch \"j\" is invalid")
+        output.err.contains("error: Job.batch \"j\" is invalid")
             && output.err.contains("spec.parallelism"),
         "{}",
         output.err
@@ -173,7 +173,7 @@ async fn get_supports_all_output_formats() {
     assert_eq!(harness.run_ok("get jobs -l job-name=other -o name").await, "");
     assert_eq!(harness.run_ok("get jobs -l job-name=pi -o name").await, "job.batch/pi\n");
     for (line, expected) in [
-        ("get job none", "Error from server (NotFound): jobs.batch \"none\" not found\n"),
+        ("get job none", "error: jobs.batch \"none\" not found\n"),
         (
             "get nonsense",
             "error: the server doesn't have a resource type or a Job named \"nonsense\"\n",
@@ -241,10 +241,7 @@ async fn describe_shows_the_job_and_its_events_only() {
     // Without an exact match, the name is used as a prefix.
     assert!(harness.run_ok("describe job p").await.contains("Name:             pi\n"));
     let output = harness.run("describe job q").await;
-    assert_eq!(
-        (output.code, output.err.as_str()),
-        (2, "Error from server (NotFound): jobs.batch \"q\" not found\n")
-    );
+    assert_eq!((output.code, output.err.as_str()), (2, "error: jobs.batch \"q\" not found\n"));
     assert!(harness.run_ok("describe namespace default").await.contains("Kind:         Namespace"));
 }
 
@@ -283,10 +280,7 @@ async fn delete_by_name_file_and_label() {
         "job.batch \"pi\" deleted\n"
     );
     let output = harness.run("delete job pi").await;
-    assert_eq!(
-        (output.code, output.err.as_str()),
-        (2, "Error from server (NotFound): jobs.batch \"pi\" not found\n")
-    );
+    assert_eq!((output.code, output.err.as_str()), (2, "error: jobs.batch \"pi\" not found\n"));
     harness.run_ok("delete job pi --ignore-not-found").await;
     let output = harness.run("delete jobs").await;
     assert!(output.code == 2 && output.err.contains("no name was specified"), "{output:?}");
@@ -294,12 +288,12 @@ async fn delete_by_name_file_and_label() {
 
 #[tokio::test]
 async fn force_delete_warns_with_or_without_grace_period() {
-    let harness = TestServer::new().await;
     for line in ["delete job pi --force", "delete job pi --force --grace-period=0"] {
+        let harness = TestServer::new().await;
         harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
         let output = harness.run(line).await;
         assert_eq!((output.code, output.out.as_str()), (0, "job.batch \"pi\" force deleted\n"));
-        assert!(output.err.starts_with("Warning: Immediate deletion"), "{output:?}");
+        assert!(output.err.starts_with("warning: Immediate deletion"), "{output:?}");
     }
 }
 

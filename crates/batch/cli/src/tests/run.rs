@@ -365,7 +365,7 @@ async fn rejected_manifest_exits_with_2_and_rolls_back() {
             "invalid",
             bad.to_string(),
             vec![
-                "Error from server (Invalid)",
+                "error: Job.batch \"bad\" is invalid:\n",
                 "\n  spec.parallelism: Invalid value",
                 "\n  spec.template.spec.restartPolicy",
             ],

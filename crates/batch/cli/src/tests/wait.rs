@@ -36,10 +36,7 @@ async fn waits_for_condition() {
             "wait --for=condition=failed job/pi --timeout=50ms",
             "error: timed out waiting for the condition on jobs/pi\n",
         ),
-        (
-            "wait --for=condition=complete job/none",
-            "Error from server (NotFound): jobs.batch \"none\" not found\n",
-        ),
+        ("wait --for=condition=complete job/none", "error: jobs.batch \"none\" not found\n"),
         ("wait --for=condition=complete jobs -l a=b", "error: no matching resources found\n"),
     ] {
         let output = harness.run(line).await;
@@ -177,8 +174,5 @@ async fn prints_pod_and_job_logs() {
         "a long line should not be split"
     );
     let output = harness.run("logs none").await;
-    assert_eq!(
-        (output.code, output.err.as_str()),
-        (2, "Error from server (NotFound): pods \"none\" not found\n")
-    );
+    assert_eq!((output.code, output.err.as_str()), (2, "error: pods \"none\" not found\n"));
 }

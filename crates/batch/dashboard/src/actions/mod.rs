@@ -10,7 +10,7 @@ use axum::{Json, Router, routing::post};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use piecework_client::untyped::{ApiClient, Reporter};
+use piecework_client::untyped::{ApiClient, Reporter, WARNING_LABEL};
 use serde::Serialize;
 
 use crate::{ApiError, Gateway, blocking::run_on_thread};
@@ -57,7 +57,7 @@ impl ActionResult {
         let mut messages = Vec::new();
         let mut warnings = Vec::new();
         for line in output.lines() {
-            match line.strip_prefix("Warning: ") {
+            match line.strip_prefix(WARNING_LABEL) {
                 Some(warning) => warnings.push(warning.to_owned()),
                 None => messages.push(line),
             }

@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, State};
 use http::StatusCode;
+use piecework_client::untyped::ERROR_LABEL;
 use piecework_explain::text::count;
 use piecework_manifests::detached::{self, Problem, SubmitError};
 use serde::Deserialize;
@@ -65,7 +66,7 @@ impl From<SubmitError> for ApiError {
         match error {
             SubmitError::Request(failure) => failure.into(),
             SubmitError::Submission(error) => {
-                Self::bad_request(error.message.trim_start_matches("error: "))
+                Self::bad_request(error.message.trim_start_matches(ERROR_LABEL))
             }
             SubmitError::Invalid(problems) => {
                 let found = count(problems.len() as u64, "problem");

@@ -95,6 +95,7 @@ impl Backlog {
                     running.push(RunningJob {
                         namespace: namespace.clone(),
                         name: job.name.to_string(),
+                        created: job.created,
                         running_pods: placed.running,
                         deadline: Some(placed.deadline).filter(|time| *time != Timestamp::MAX),
                     });

@@ -15,7 +15,7 @@ use super::WaitReason;
 /// The shares, Jobs and devices of a cluster. Unknown values are serialized as `null`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(rename = "Queue"))]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct QueueView {
     /// The namespaces with unfinished Jobs or Pods, by name.
     pub namespaces: Vec<NamespaceUsage>,
@@ -25,10 +25,8 @@ pub struct QueueView {
     /// The number of waiting Jobs that are not listed.
     pub omitted_jobs: usize,
     /// The latest deadline first, after the Jobs without one.
-    #[cfg_attr(feature = "ts-rs", ts(skip))]
     pub running: Vec<RunningJob>,
     /// The number of running Jobs that are not listed.
-    #[cfg_attr(feature = "ts-rs", ts(skip))]
     pub omitted_running_jobs: usize,
     /// The firm reservations of all namespaces, by node.
     #[cfg_attr(feature = "ts-rs", ts(skip))]
@@ -119,9 +117,11 @@ impl WaitingJob {
 /// A Job with a running Pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct RunningJob {
     pub namespace: String,
     pub name: String,
+    pub created: Option<Timestamp>,
     pub running_pods: usize,
     /// When the last of these Pods runs out of time, or `None` if one has no time limit.
     pub deadline: Option<Timestamp>,

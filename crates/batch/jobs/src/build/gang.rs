@@ -34,14 +34,19 @@ pub fn uses_gang(job: &Job) -> bool {
     is_command_job(job) && find_variable(main_container(job), PORT_VARIABLE).is_some()
 }
 
-/// Explains what it means for a gang on Kubernetes if `pod` does not fit on any node.
-pub fn explain_unplaced_member(job: &Job, pod: &Pod) -> Option<String> {
+/// Explains what it means for a gang on Kubernetes if `pod` does not fit on any node. `cancel`
+/// returns the command that stops the Job.
+pub fn explain_unplaced_member(
+    job: &Job,
+    pod: &Pod,
+    cancel: impl FnOnce() -> String,
+) -> Option<String> {
     condition(pod, "PodScheduled").filter(|scheduled| scheduled.status == "False")?;
     (uses_gang(job) && job_spec(job).scheduling.is_none()).then(|| {
         format!(
             "the gang is incomplete, and members that have started hold their resources while they \
-             wait; free some capacity, or `piecework cancel {}` and ask for less",
-            job.name_any()
+             wait; free some capacity, or `{}` and ask for less",
+            cancel()
         )
     })
 }

@@ -11,16 +11,18 @@ use std::{
     path::Path,
 };
 
-use k8s_openapi::ByteString;
-use k8s_openapi::api::{
-    batch::v1::Job,
-    core::v1::{EnvVarSource, SecretKeySelector},
+use k8s_openapi::{
+    ByteString,
+    api::{
+        batch::v1::Job,
+        core::v1::{EnvVarSource, SecretKeySelector},
+    },
 };
 use piecework_batch_api::{
     extensions::{DependencyKind, PROGRAM_ANNOTATION},
     host_process::{CALLER_VARIABLE, LIMITS_KEY, VARIABLES_KEY},
 };
-use piecework_client::untyped::Failure;
+use piecework_client::untyped::{Failure, format_warning};
 
 use super::threads;
 use crate::{
@@ -81,7 +83,9 @@ pub fn resolve_program(job: &mut Job, caller: &Caller) -> Result<Option<String>,
             let program = program.to_string_lossy();
             let earlier = find_annotation(job, PROGRAM_ANNOTATION).filter(|old| *old != program);
             let warning = earlier.map(|old| {
-                format!("Warning: {name} is {program} in this shell, but the earlier Job ran {old}")
+                format_warning(format!(
+                    "{name} is {program} in this shell, but the earlier Job ran {old}"
+                ))
             });
             set_annotation(job, PROGRAM_ANNOTATION, program);
             return Ok(warning);

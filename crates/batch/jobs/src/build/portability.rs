@@ -47,7 +47,7 @@ use crate::{
 
 /// Tells the reader of a Job's output what a kubelet does to it.
 pub const MERGED_STREAMS_NOTE: &str = "on Kubernetes, each item's stderr is part of its stdout";
-const GANG_WARNING: &str = "Warning: on Kubernetes, the members of --gang are scheduled \
+const GANG_WARNING: &str = "on Kubernetes, the members of --gang are scheduled \
     separately, so some may wait for others that do not fit; `piecework why` shows that, and \
     --timeout limits it";
 
@@ -109,9 +109,8 @@ pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
         .collect();
     if let Err(obstacles) = try_translate(job, sources, transfers, reporter) {
         add_guard(job);
-        reporter.report(&format!(
-            "Warning: this Job needs piecework for {obstacles}, and fails on Kubernetes"
-        ));
+        reporter
+            .warn(&format!("this Job needs piecework for {obstacles}, and fails on Kubernetes"));
     }
 }
 
@@ -197,7 +196,7 @@ fn try_translate(
         // Kubernetes cannot schedule the members together. A gang there has no retries, so its
         // first failure still stops all members.
         job_spec_mut(job).scheduling = None;
-        reporter.report(GANG_WARNING);
+        reporter.warn(GANG_WARNING);
     } else if is_command_job(job)
         // Standard input cannot be read again, so such a command must not restart after an
         // eviction.

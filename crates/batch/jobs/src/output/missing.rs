@@ -3,27 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::Job;
-use kube::ResourceExt;
 use piecework_batch_api::{items::ItemIndexes, sweep::Continuation};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::{count, shorten};
 
-use crate::{build::rerun::runs_items_separately, source::Gap};
+use crate::{build::rerun::runs_items_separately, source::Gap, suggestion::suggest_for};
 
 /// A longer list of indexes is cut.
 const MAX_LIST_BYTES: usize = 1000;
 
 /// Returns the command that computes exactly these items of the Job's sweep again.
 pub fn suggest_rerun(client: &ApiClient, job: &Job, items: &ItemIndexes) -> String {
-    let selection = runs_items_separately(job).then(|| format!(" --index {items}"));
     let name = Continuation::from_job(job).name;
-    format!("piecework rerun {name}{}{}", selection.unwrap_or_default(), format_flags(client, job))
-}
-
-/// Returns what a suggested command must end with to find the Job.
-pub(crate) fn format_flags(client: &ApiClient, job: &Job) -> String {
-    let namespace = job.namespace().filter(|name| name != client.default_namespace());
-    namespace.map(|name| format!(" -n {name}")).unwrap_or_default() + client.server_options()
+    match runs_items_separately(job) {
+        true => suggest_for(client, job, &["rerun", &name, "--index", &items.to_string()]),
+        false => suggest_for(client, job, &["rerun", &name]),
+    }
 }
 
 /// What a reader could not deliver.

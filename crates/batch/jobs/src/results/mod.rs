@@ -22,8 +22,9 @@ use crate::{
     build::portability::MERGED_STREAMS_NOTE,
     fields::find_inputs,
     image::ImageVersions,
-    output::missing::{MissingOutput, format_flags},
+    output::missing::MissingOutput,
     source::{Chunk, Patience, ReadOptions, Stage},
+    suggestion::suggest_for,
     sweep::{Sweep, SweepJob, SweepRows, SweepRun},
 };
 
@@ -110,9 +111,8 @@ impl ResultReader {
         let mut missing = MissingOutput::default();
         if sweep.newest.is_active() {
             let name = sweep.name();
-            missing.notes.push(format!(
-                "job/{name} has not finished; wait with `piecework wait job/{name}`"
-            ));
+            let wait = suggest_for(client, &job, &["wait", &format!("job/{name}")]);
+            missing.notes.push(format!("job/{name} has not finished; wait with `{wait}`"));
         }
         if sweep.reader.history.is_none() {
             client.report(MERGED_STREAMS_NOTE);
@@ -277,10 +277,9 @@ impl ResultReader {
         }
         if self.has_remaining && !self.sweep.newest.is_active() {
             self.missing.notes.extend(self.sweep.newest.abandonment.clone());
-            let flags = format_flags(client, &self.job);
-            self.missing.notes.push(format!(
-                "try `piecework why {name}{flags}`, then `piecework rerun {name} --failed{flags}`"
-            ));
+            let why = suggest_for(client, &self.job, &["why", name]);
+            let rerun = suggest_for(client, &self.job, &["rerun", name, "--failed"]);
+            self.missing.notes.push(format!("try `{why}`, then `{rerun}`"));
         }
         self.missing.ensure_empty(client, &self.job)
     }

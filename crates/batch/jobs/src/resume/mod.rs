@@ -212,8 +212,8 @@ async fn select(
     }
     context.write(command.job);
     if !lost.is_empty() {
-        client.report(&format!(
-            "Warning: running {} again, because the history lacks output or files",
+        client.warn(&format!(
+            "running {} again, because the history lacks output or files",
             count(lost.len().into(), "successful item")
         ));
     }
@@ -381,7 +381,7 @@ fn describe_parameters(job: &Job) -> String {
 fn warn(client: &ApiClient, paths: &[String], describe: impl Fn(String) -> String) {
     if !paths.is_empty() {
         let list = neutralize(&format_list(paths, paths.len() as u64));
-        client.report(&format!("Warning: {}", describe(list)));
+        client.warn(&describe(list));
     }
 }
 

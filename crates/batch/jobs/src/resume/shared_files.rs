@@ -108,8 +108,8 @@ pub(crate) async fn warn_about_kept_results(
     if !shared.named.is_empty()
         && let Some(stale) = shared.describe_stale(sweep, replaced).await?
     {
-        sweep.reader.client.report(&format!(
-            "Warning: {stale}\nThis rerun keeps them. One without --failed or --index replaces them."
+        sweep.reader.client.warn(&format!(
+            "{stale}\nThis rerun keeps them. One without --failed or --index replaces them."
         ));
     }
     Ok(())

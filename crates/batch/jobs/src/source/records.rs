@@ -28,6 +28,7 @@ use crate::{
     access::{main_container, pod_spec},
     history::{HistoryClient, identify_record},
     limits::{MAX_UNPACED_ROWS, RECORD_POLL_PERIOD},
+    suggestion::suggest_for,
 };
 
 pub(super) struct RecordSource {
@@ -66,7 +67,10 @@ impl RecordSource {
         self.pods.reconnect.retry(send_once).await.map_err(|failure| {
             let hint = match failure.code() {
                 0 | 401 => return failure,
-                404 => format!("; try `piecework rerun {name}`"),
+                404 => format!(
+                    "; try `{}`",
+                    suggest_for(&self.pods.reconnect.client, &self.pods.job, &["rerun", &name])
+                ),
                 _ => String::new(),
             };
             Failure::Incomplete(format!("cannot read the records of job/{name}: {failure}{hint}"))

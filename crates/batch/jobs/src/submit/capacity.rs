@@ -57,13 +57,13 @@ pub async fn check(client: &ApiClient, job: &mut Job, is_detached: bool) -> Resu
     let spec = job_spec(job);
     let wanted = spec.parallelism.min(spec.completions).unwrap_or(1).unsigned_abs();
     if let Some((option, _)) = shortages.and_then(|mut all| all.pop()).filter(|_| is_detached) {
-        client.report(&format!(
-            "Warning: no node that the Job can use is large enough for {option}, so it cannot \
+        client.warn(&format!(
+            "no node that the Job can use is large enough for {option}, so it cannot \
              start; cancel it and request less, or add a larger node"
         ));
     } else if let Some(limit) = describe_limit(job, &nodes, wanted) {
         if gang.is_some() {
-            client.report(&format!("Warning: the gang waits until a node joins, because {limit}"));
+            client.warn(&format!("the gang waits until a node joins, because {limit}"));
         } else if execution.parallelism.is_some() {
             client.inform(&limit);
         }
@@ -158,10 +158,9 @@ mod tests {
     use std::future::ready;
 
     use axum::{Router, routing::get};
+    use piecework_api::version::GIT_VERSION;
     use piecework_client::untyped::Silent;
     use serde_json::json;
-
-    use piecework_api::version::GIT_VERSION;
 
     use super::*;
     use crate::{

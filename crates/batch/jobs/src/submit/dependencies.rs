@@ -7,11 +7,11 @@ use piecework_batch_api::{
     history::JobOutcome,
     sweep::find_original_uid,
 };
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::untyped::{ApiClient, Failure, format_warning};
 use piecework_reconcile::job::conditions::find_true;
 use serde_json::{Value, json};
 
-use crate::{access::job_status, requests, sweep::Sweep};
+use crate::{access::job_status, requests, suggestion::suggest, sweep::Sweep};
 
 /// Returns a warning for each dependency that already has the wrong outcome. `jobs` must have
 /// their namespaces set, and may depend on each other.
@@ -67,8 +67,9 @@ async fn check_dependency(
         && find_original_uid(&last.job) != find_original_uid(&sweep.newest.job)
     {
         return Err(Failure::usage(format!(
-            "the dependency job/{name} would mean a later Job from another directory; use \
-             `piecework wait {name}` instead, or submit that work under a name of its own"
+            "the dependency job/{name} would mean a later Job from another directory; use `{}` \
+             instead, or submit that work under a name of its own",
+            suggest(client, namespace, &["wait", name])
         )));
     }
     let problem = match (sweep.status().outcome, kind) {
@@ -84,9 +85,10 @@ async fn check_dependency(
         _ => return Ok(None),
     };
     let mut warning =
-        format!("Warning: job/{name} {problem}, so a Job that waits for it will fail");
+        format_warning(format!("job/{name} {problem}, so a Job that waits for it will fail"));
     if *kind != DependencyKind::Failure {
-        warning += &format!("; first use `piecework rerun {} --failed`", sweep.name());
+        let rerun = suggest(client, namespace, &["rerun", sweep.name(), "--failed"]);
+        warning += &format!("; first use `{rerun}`");
     }
     Ok(Some(warning))
 }

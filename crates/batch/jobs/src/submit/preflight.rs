@@ -12,7 +12,7 @@ use piecework_api::node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCE
 use piecework_batch_api::{items::waits_for_records, transfer::find_bucket};
 use piecework_client::{
     path::{cluster_path, namespace_path},
-    untyped::{ApiClient, Failure, watcher::list},
+    untyped::{ApiClient, Failure, format_warning, watcher::list},
 };
 
 use super::{capacity::find_shortage, host_nodes, namespace_policy::NamespacePolicy, shell_probe};
@@ -250,10 +250,10 @@ fn describe_unenforced_limits(job: &Job, node: &Node) -> Option<String> {
         });
     let effects = Vec::from_iter(effects).join("; ");
     (!effects.is_empty()).then(|| {
-        format!(
-            "Warning: the node may not use cgroups, so {effects}; requests still decide how many \
-             items run at once"
-        )
+        format_warning(format!(
+            "the node may not use cgroups, so {effects}; requests still decide how many items run \
+             at once"
+        ))
     })
 }
 

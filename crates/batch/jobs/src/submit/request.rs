@@ -34,8 +34,6 @@ pub struct SubmitRequest {
     pub is_ephemeral_server: bool,
     /// The running server, for messages.
     pub server: Option<ServerName>,
-    /// The arguments that make a suggested command use the same server.
-    pub server_arguments: Vec<String>,
     /// A file that holds the last warning about unenforced limits, which is then not repeated.
     pub warning_file: Option<PathBuf>,
     /// The image store of the server's node, if that is on this machine.

@@ -52,7 +52,7 @@ pub async fn store(
         outcome =
             neutralize(&format!("replaced (it ran `{command}` at {})", earlier.spec.schedule));
         if let Err(failure) = delete_unused_inputs(client, &namespace, &name).await {
-            reporter.report(&format!("Warning: failed to delete unused inputs: {failure}"));
+            reporter.warn(&format!("failed to delete unused inputs: {failure}"));
         }
         cron_job.metadata = earlier.metadata.clone();
         // The resource version changes with each run, so only the UID is used as a precondition.

@@ -60,7 +60,7 @@ pub async fn restore(
         patch["metadata"]["uid"] = json!(job.uid);
         let path = job.object.path();
         let report = |reason: &str| {
-            reporter.report(&format!(
+            reporter.warn(&format!(
                 "failed to restore the TTL of {}; \
                  it will be kept for {MIN_RUN_TTL_SECONDS}s: {reason}",
                 job.format_title()

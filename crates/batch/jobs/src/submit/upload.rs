@@ -136,13 +136,15 @@ impl Upload {
             }
         }
         let links = self.links.iter().map(|(link, to)| format!("{} -> {}", show(link), show(to)));
+        if let Some(list) = join(links) {
+            reporter.report(&format!("  used in place, so changes take effect: {list}"));
+        }
         for (label, list) in [
-            ("  used in place, so changes take effect", join(links)),
-            ("Warning: left out", join(selection.skipped.iter().map(ToString::to_string))),
-            ("Warning: links whose target is not uploaded", join(broken.map(|e| show(&e.path)))),
+            ("left out", join(selection.skipped.iter().map(ToString::to_string))),
+            ("links whose target is not uploaded", join(broken.map(|e| show(&e.path)))),
         ] {
             if let Some(list) = list {
-                reporter.report(&format!("{label}: {list}"));
+                reporter.warn(&format!("{label}: {list}"));
             }
         }
     }

@@ -37,7 +37,7 @@ pub async fn wait_for_delivery(client: &ApiClient, jobs: &[CreatedJob], reporter
         if find_annotation(&job.job, ON_FAILURE_ANNOTATION).is_some()
             && let Err(failure) = notice::wait(client, job, reporter).await
         {
-            reporter.report(&format!("cannot follow the --on-failure command: {failure}"));
+            reporter.warn(&format!("cannot follow the --on-failure command: {failure}"));
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::{
     access::job_status,
     requests::list_typed,
     status::{is_false_success, lacks_launcher},
+    suggestion::suggest_for,
 };
 
 /// Checks that no success of `job` can be that of a stopped program.
@@ -38,8 +39,8 @@ pub async fn confirm_successes(client: &ApiClient, job: &Job) -> Result<(), Fail
     }
     Err(Failure::Incomplete(format!(
         "a Pod of job/{} was deleted, so its program may have been stopped before it \
-         finished; run all items again with `piecework rerun {}`",
+         finished; run all items again with `{}`",
         job.name_any(),
-        Continuation::from_job(job).name
+        suggest_for(client, job, &["rerun", &Continuation::from_job(job).name])
     )))
 }

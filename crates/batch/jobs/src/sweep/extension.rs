@@ -34,6 +34,7 @@ use crate::{
     fields::find_inputs,
     requests::get_job,
     source::ensure_readable,
+    suggestion::{suggest, suggest_for},
 };
 
 /// The items that a new run runs.
@@ -72,6 +73,16 @@ impl Survey {
     }
 }
 
+/// Says that nothing can take the place of `job` before it has finished.
+pub fn refuse_unfinished(client: &ApiClient, job: &Job) -> Failure {
+    let name = Continuation::from_job(job).name;
+    let wait = suggest_for(client, job, &["wait", &format!("job/{name}")]);
+    let cancel = suggest_for(client, job, &["cancel", &name]);
+    Failure::usage(format!(
+        "job/{name} has not finished; wait with `{wait}`, or stop it with `{cancel}`"
+    ))
+}
+
 impl Sweep {
     /// Checks that a new run can start.
     ///
@@ -85,10 +96,7 @@ impl Sweep {
         }
         if self.newest.outcome == JobOutcome::Active {
             ensure_not_held(&format!("job/{name}"), &self.newest.job.metadata)?;
-            return Err(Failure::usage(format!(
-                "job/{name} has not finished; wait with `piecework wait job/{name}`, or stop it \
-                 with `piecework cancel {name}`"
-            )));
+            return Err(refuse_unfinished(&self.reader.client, &self.newest.job));
         }
         if self.is_stopping().await? {
             return Err(Failure::usage(format!(
@@ -222,8 +230,8 @@ impl Sweep {
             let own = ItemList::from_job(&newest.job, items.number).indexes;
             succeeded.extend(items.indexes.difference(&own).iter());
         } else if parts.last().is_some_and(|oldest| oldest.run.continuation.previous.is_some()) {
-            self.reader.client.report(&format!(
-                "Warning: the record of an earlier run of job/{} is gone, so its items count as \
+            self.reader.client.warn(&format!(
+                "the record of an earlier run of job/{} is gone, so its items count as \
                  not done",
                 self.name()
             ));
@@ -371,15 +379,15 @@ impl SweepBase {
             Some(newest) => newest.uid() == current.uid(),
             None => !super::is_here(current.directory()),
         };
-        if is_current { Ok(()) } else { Err(self.describe_conflict()) }
+        if is_current { Ok(()) } else { Err(self.describe_conflict(client, namespace)) }
     }
 
     /// Says that another command came first.
-    pub fn describe_conflict(&self) -> Failure {
+    pub fn describe_conflict(&self, client: &ApiClient, namespace: &str) -> Failure {
         let name = &self.name;
+        let wait = suggest(client, namespace, &["wait", name]);
         Failure::usage(format!(
-            "another command has just started job/{name}; wait with `piecework wait {name}`, then \
-             repeat this one"
+            "another command has just started job/{name}; wait with `{wait}`, then repeat this one"
         ))
     }
 }

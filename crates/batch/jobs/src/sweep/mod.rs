@@ -27,7 +27,7 @@ use piecework_explain::text::neutralize;
 pub(crate) use self::extension::{Remainder, Survey};
 pub use self::{
     confirmation::confirm_successes,
-    extension::{ItemSelection, SweepBase},
+    extension::{ItemSelection, SweepBase, refuse_unfinished},
     parts::{ItemList, SweepPart},
     rows::{SweepJob, SweepRows},
     run::{RunReader, SweepRun, add_archived_successes, recount_successes},

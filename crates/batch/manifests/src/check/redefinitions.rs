@@ -43,7 +43,7 @@ pub fn find(
             findings.push(Finding { document: index, blocker });
         } else if !is_job(object) && earlier.object != *object {
             let note = document.format_message("metadata.name", &message);
-            reporter.report(&neutralize(&format!("Warning: {note}; the last one applied wins")));
+            reporter.warn(&neutralize(&format!("{note}; the last one applied wins")));
         }
     }
     findings

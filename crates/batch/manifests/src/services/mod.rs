@@ -12,7 +12,7 @@ use hosts::is_any_host_used;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::{
     clock::Clock,
-    untyped::{ApiClient, Failure, Reporter, object::SelectedObject},
+    untyped::{ApiClient, Failure, Reporter, format_warning, object::SelectedObject},
 };
 use piecework_jobs::submit::created::CreatedJob;
 use serde_json::Value;
@@ -237,8 +237,8 @@ impl ServiceWorkload {
         let hosts = state.list_service_names(client).await;
         if !is_any_host_used(client, jobs, &hosts).await {
             if !std::mem::replace(&mut self.is_crash_loop_reported, true) {
-                client.report(&format!(
-                    "Warning: {} keeps crashing; continuing, in case it needs a Job to finish \
+                client.warn(&format!(
+                    "{} keeps crashing; continuing, in case it needs a Job to finish \
                      first; press Ctrl-C if a Job is waiting for it",
                     self.object.qualified_name()
                 ));
@@ -267,7 +267,7 @@ impl ServiceWorkload {
             return None;
         }
         let name = self.object.qualified_name();
-        Some(format!("Warning: {name}: {}", crash.describe(client).await))
+        Some(format_warning(format!("{name}: {}", crash.describe(client).await)))
     }
 }
 

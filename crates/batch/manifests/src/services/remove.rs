@@ -33,8 +33,8 @@ impl Services {
         });
         join_all(removals).await.into_iter().for_each(report);
         if !self.definitions.is_empty() && self.workloads.iter().any(|each| each.is_created) {
-            reporter.report(&format!(
-                "Warning: these definitions and their objects remain: {}; if they need a deleted \
+            reporter.warn(&format!(
+                "these definitions and their objects remain: {}; if they need a deleted \
                  service for conversion or finalizers, install it with `piecework apply`",
                 self.definitions.join(", ")
             ));

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use piecework_api::schema::Type;
-use piecework_client::untyped::Failure;
+use piecework_client::untyped::{Failure, format_warning};
 use piecework_explain::{Argument, Blocker, Cause, text::quote};
 use serde_json::Value;
 use slots::{Slot, rewrite};
@@ -173,7 +173,7 @@ pub fn find_literals(documents: &[Document]) -> BTreeMap<String, String> {
                 let text = found.text;
                 let name = quote(found.name);
                 let note = format!("{text} is passed on as it is; fill it with --var {name}=VALUE");
-                let note = format!("Warning: {}", document.format_message(slot.path, &note));
+                let note = format_warning(document.format_message(slot.path, &note));
                 warnings.entry(found.name.to_owned()).or_insert(Some(note));
             }
         });

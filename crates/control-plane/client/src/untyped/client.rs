@@ -31,7 +31,7 @@ pub struct ApiClient {
     client: kube::Client,
     reporter: Arc<dyn Reporter + Send + Sync>,
     reported_warnings: Arc<Mutex<BTreeSet<String>>>,
-    server_options: Arc<str>,
+    server_arguments: Arc<[String]>,
     is_piecework: Arc<OnceCell<bool>>,
 }
 
@@ -42,20 +42,24 @@ impl ApiClient {
             client,
             reporter: Arc::new(reporter),
             reported_warnings: Arc::default(),
-            server_options: Arc::default(),
+            server_arguments: Arc::default(),
             is_piecework: Arc::default(),
         }
     }
 
-    /// Sets the options that chose the server, quoted for a shell and each preceded by a space.
+    /// Sets the command-line arguments that chose the server.
     #[must_use]
-    pub fn with_server_options(self, options: &str) -> Self {
-        Self { server_options: options.into(), ..self }
+    pub fn with_server_arguments(self, arguments: Vec<String>) -> Self {
+        Self { server_arguments: arguments.into(), ..self }
     }
 
-    /// Returns what a suggested command must end with to reach the same server.
-    pub fn server_options(&self) -> &str {
-        &self.server_options
+    /// Returns the arguments that a suggested command needs to reach `namespace` on this server.
+    pub fn list_scope_arguments(&self, namespace: &str) -> Vec<String> {
+        let mut arguments = Vec::new();
+        if namespace != self.default_namespace() {
+            arguments.extend(["-n".to_owned(), namespace.to_owned()]);
+        }
+        [&arguments, &*self.server_arguments].concat()
     }
 
     /// Returns the wrapped client.
@@ -199,7 +203,7 @@ impl ApiClient {
         let limit = if request.method() == Method::GET { READ_TIMEOUT } else { Duration::MAX };
         let (head, mut body) = limit_silence(limit, self.client.send(request)).await??.into_parts();
         for warning in head.headers.get_all("warning") {
-            self.warn(warning.to_str().unwrap_or_default());
+            self.report_warning_header(warning.to_str().unwrap_or_default());
         }
         let mut bytes = Vec::new();
         while let Some(frame) = limit_silence(limit, body.frame()).await? {
@@ -231,15 +235,20 @@ impl ApiClient {
     }
 
     /// Reports a `Warning` header, once per distinct message.
-    fn warn(&self, header: &str) {
+    fn report_warning_header(&self, header: &str) {
         let Some(text) = parse_warning(header) else { return };
         self.warn_once(&text);
+    }
+
+    /// Reports a problem despite which the command continues.
+    pub fn warn(&self, text: &str) {
+        self.reporter.warn(text);
     }
 
     /// Reports a warning, unless this client or a clone has done so before.
     pub fn warn_once(&self, text: &str) {
         if self.reported_warnings.lock().insert(text.to_owned()) {
-            self.report(&format!("Warning: {text}"));
+            self.warn(text);
         }
     }
 

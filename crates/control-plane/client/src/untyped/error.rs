@@ -8,19 +8,19 @@ use serde_json::Value;
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The server returned an error `Status`.
-    #[error("Error from server ({}): {}", reason(.0), message(.0))]
+    #[error("{}", message(.0))]
     Status(Value),
     /// A 404, reworded for users who do not know the API's resources.
-    #[error("error: {0}")]
+    #[error("{0}")]
     NotFound(String),
     /// The server is unreachable or sent an invalid response.
-    #[error("Unable to connect to the server: {0}")]
+    #[error("unable to connect to the server: {0}")]
     Connection(String),
     /// Invalid input or another client-side error.
-    #[error("error: {0}")]
+    #[error("{0}")]
     Usage(String),
     /// Output that was asked for is missing.
-    #[error("error: {0}")]
+    #[error("{0}")]
     Incomplete(String),
     /// Multiple failures, printed one per line.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
@@ -33,13 +33,6 @@ pub enum Failure {
     ClosedTerminal,
 }
 
-fn reason(status: &Value) -> &str {
-    match status["reason"].as_str() {
-        Some(reason) if !reason.is_empty() => reason,
-        _ => "Unknown",
-    }
-}
-
 fn message(status: &Value) -> &str {
     status["message"].as_str().unwrap_or("the server gave no reason")
 }
@@ -48,6 +41,14 @@ impl Failure {
     /// Creates a [`Failure::Usage`].
     pub fn usage(message: impl Into<String>) -> Self {
         Self::Usage(message.into())
+    }
+
+    /// Formats the failure as the last words of a command, with a label for each of its parts.
+    pub fn to_message(&self) -> String {
+        match self {
+            Self::Multiple(all) => Vec::from_iter(all.iter().map(Self::to_message)).join("\n"),
+            _ => super::format_error(self),
+        }
     }
 
     pub(super) fn invalid_object(error: serde_json::Error) -> Self {
@@ -163,16 +164,16 @@ mod tests {
                     "message": "jobs.batch \"pi\" not found",
                     "code": 404,
                 })),
-                "Error from server (NotFound): jobs.batch \"pi\" not found",
+                "error: jobs.batch \"pi\" not found",
             ),
-            (status(json!({})), "Error from server (Unknown): the server gave no reason"),
+            (status(json!({})), "error: the server gave no reason"),
             (Failure::usage("x"), "error: x"),
             (
                 Failure::Multiple(vec![Failure::usage("a"), Failure::usage("b")]),
                 "error: a\nerror: b",
             ),
         ] {
-            assert_eq!(failure.to_string(), expected);
+            assert_eq!(failure.to_message(), expected);
         }
         let invalid = status(json!({
             "details": {

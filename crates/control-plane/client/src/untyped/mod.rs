@@ -13,4 +13,7 @@ pub mod watcher;
 
 pub use client::{ApiClient, JSON, MERGE_PATCH, TABLE, append_query, limit_silence};
 pub use error::Failure;
-pub use reporter::{Reporter, Silent};
+pub use reporter::{
+    ERROR_LABEL, HELP_LABEL, Reporter, Silent, WARNING_LABEL, format_error, format_help,
+    format_warning,
+};

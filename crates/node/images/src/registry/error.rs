@@ -101,7 +101,7 @@ impl RegistryError {
             RegistryError::Request(error) if error.is_connect() => format!(
                 "the registry {registry} cannot be reached ({}); \
                  check the address, {}or import the image instead",
-                format_error_chain(error),
+                find_root_cause(error),
                 // Plain HTTP would use another port only if the name has none.
                 match error.url().is_some_and(|url| url.scheme() == "https" && url.port().is_none())
                 {
@@ -143,6 +143,11 @@ impl RegistryError {
             }
         }
     }
+}
+
+/// Returns the innermost error. Those around a failed connection only repeat the request.
+fn find_root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a dyn std::error::Error {
+    error.source().map_or(error, find_root_cause)
 }
 
 /// Describes a failure that involves a certificate or a proxy.

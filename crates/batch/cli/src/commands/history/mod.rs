@@ -32,8 +32,8 @@ use crate::{
     options::Scope,
     output::{
         self,
-        align::{align, align_and_cut},
         job_summary::JobSummary,
+        list::{Layout, Row},
     },
     since::Since,
     terminal::Terminal,
@@ -58,10 +58,10 @@ pub struct HistoryOptions {
     /// Select Jobs in all namespaces.
     #[arg(short = 'A', long, conflicts_with = "job")]
     pub all_namespaces: bool,
-    /// Filter Jobs by label, e.g. `team=physics`.
+    /// Filter Jobs by label, such as `team=physics`.
     #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "job")]
     pub selector: Option<String>,
-    /// Show only Jobs that were active since then, e.g. `7d` or `2026-01-31`.
+    /// Show only Jobs that were active since then, such as `7d` or `2026-01-31`.
     #[arg(long, value_name = "TIME", conflicts_with_all = ["job", "purge"])]
     pub since: Option<Since>,
     /// Show at most this many Jobs or attempts, or all for 0 [default: 100 in an unfiltered table
@@ -277,11 +277,11 @@ async fn show_job(
             (runs.len() > 1).then(|| ("RUN", Continuation::from_record(run).number.to_string())),
         );
         if run.command.is_some() && !options.has_format("wide") {
-            tables::narrow_attempt(&mut row);
+            row.retain(|(header, _)| !matches!(*header, "POD" | "STARTED" | "NODE"));
         }
         row
     });
-    print_table(terminal, rows, true, "No matching attempts.").await
+    print_table(terminal, rows, options.has_format("wide"), "No matching attempts.").await
 }
 
 /// Erases `runs` oldest first, so that a failure cannot bring a superseded result back.
@@ -314,23 +314,19 @@ async fn purge_job(
 
 async fn print_table(
     terminal: &Terminal,
-    rows: impl Stream<Item = Result<tables::Row, Failure>> + Unpin,
+    rows: impl Stream<Item = Result<Row, Failure>> + Unpin,
     is_wide: bool,
     if_empty: &str,
 ) -> Result<(), Failure> {
-    let lay_out = if is_wide { align } else { align_and_cut };
+    let layout = Layout { width: terminal.layout.width.filter(|_| !is_wide), ..terminal.layout };
     let mut blocks = rows.try_chunks(ROWS_PER_BLOCK);
     let mut is_first = true;
     while let Some(block) = blocks.try_next().await.map_err(|error| error.1)? {
-        let mut lines = Vec::new();
-        for row in block {
-            let (headers, cells): (Vec<_>, Vec<_>) = row.into_iter().unzip();
-            if std::mem::take(&mut is_first) {
-                lines.push(headers.join("\t"));
-            }
-            lines.push(cells.join("\t"));
-        }
-        terminal.write(lay_out(&lines.join("\n")).as_bytes())?;
+        let text = match std::mem::take(&mut is_first) {
+            true => layout.format_table(&block),
+            false => layout.format_body(&block),
+        };
+        terminal.write(text.as_bytes())?;
     }
     if is_first {
         terminal.write_stderr_line(if_empty);

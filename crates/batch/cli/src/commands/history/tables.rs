@@ -21,14 +21,10 @@ use piecework_jobs::{
 };
 
 use super::find_sweep_uid;
-use crate::output::{align::align, job_summary::JobSummary, sweep_cells::format_items};
+use crate::output::{align::align, job_summary::JobSummary, list::Row, sweep_cells::format_items};
 
 /// Longer inputs are cut in the table, but not in JSON.
 const MAX_INPUT_BYTES: usize = 100;
-const NARROW_INPUT_BYTES: usize = 25;
-
-/// The header and cell of each column.
-pub type Row = Vec<(&'static str, String)>;
 
 /// Returns the table of sweeps, given the record of the newest run of each.
 pub fn format_jobs(
@@ -127,14 +123,6 @@ pub fn format_attempt(attempt: &Attempt, job: &Job, parameters: &Parameters) -> 
         ("OUTPUT", output),
     ]);
     row
-}
-
-/// Shortens the row of a command's attempt to about 100 columns.
-pub fn narrow_attempt(row: &mut Row) {
-    row.retain(|(header, _)| !matches!(*header, "POD" | "STARTED" | "NODE"));
-    for (_, input) in row.iter_mut().filter(|(header, _)| *header == "INPUT") {
-        *input = shorten(input, NARROW_INPUT_BYTES);
-    }
 }
 
 /// Returns the lines above the table of runs. Attempts and resources are those of all `runs`.

@@ -23,6 +23,7 @@ use piecework_jobs::{
     },
     requests::{decode, has_pods},
     source::{JobSource, Patience, ReadOptions},
+    suggestion::suggest,
     sweep::{Sweep, SweepPart, SweepRows, SweepRun},
 };
 
@@ -311,8 +312,8 @@ impl JobLogs<'_> {
         }
         let Some(first) = selected.first() else {
             return Err(Failure::usage(format!(
-                "job/{name} has no Pods and no such attempt in its history ({total} recorded); see \
-                 `piecework history {name}`"
+                "job/{name} has no Pods and no such attempt in its history ({total} recorded); see `{}`",
+                suggest(&self.context.client, &self.sweep.reader.namespace, &["history", name])
             )));
         };
         if total > selected.len() as u64 {

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use piecework_batch_api::{history::Attempt, items::Parameters};
-use piecework_client::untyped::Failure;
+use piecework_client::untyped::{Failure, format_warning};
 use piecework_explain::text::neutralize;
 use piecework_jobs::{
     limits::MAX_LOG_LINE_BYTES,
@@ -131,11 +131,13 @@ impl OutputSink for Printer {
             match chunk {
                 Chunk::Data(Stream::Stderr, text) => self.terminal.write_stderr(&text),
                 Chunk::Data(Stream::Stdout, text) => writer.write(&text)?,
-                Chunk::Gap(gap) => self.terminal.write_stderr_line(&format!(
-                    "Warning: the output of {} {}",
-                    describe(attempt, parameters),
-                    gap.describe()
-                )),
+                // This marks a place in the log, so unlike other warnings it may repeat.
+                Chunk::Gap(gap) => {
+                    let subject = describe(attempt, parameters);
+                    let line =
+                        format_warning(format!("the output of {subject} {}\n", gap.describe()));
+                    self.terminal.write_stderr(line.as_bytes());
+                }
                 Chunk::Pause => {}
             }
         }

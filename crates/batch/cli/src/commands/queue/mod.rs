@@ -1,4 +1,4 @@
-//! The `queue` command: shows shares, running and waiting Jobs, and device use.
+//! The `queue` command: shows running and waiting Jobs, and who shares the nodes.
 
 mod tables;
 
@@ -51,12 +51,23 @@ pub async fn queue(context: &Context, options: QueueOptions) -> Result<(), Failu
         return context.terminal.write_result(&format_pretty(&object));
     }
     for (source, view) in [context].into_iter().chain(&context.runs).zip(&views) {
-        let jobs = view.waiting.iter().map(|job| (&*job.namespace, &*job.name)).collect();
-        let sweeps = SweepCells::read_all(&source.client, jobs).await;
+        let jobs = tables::list_jobs(view);
+        let names = jobs.iter().map(|job| (job.namespace, job.name)).collect();
+        let sweeps = SweepCells::read_all(&source.client, names).await;
         if source.is_run {
             context.terminal.write_result("\nThe queue of a `piecework run`:\n")?;
         }
-        context.terminal.write_result(&tables::format_queue(view, &sweeps, context.clock.now()))?;
+        let table = tables::JobTable {
+            jobs: jobs.into_iter().zip(sweeps).collect(),
+            own_namespace: source.client.default_namespace(),
+            is_filtered: options.namespace.is_some(),
+            now: context.clock.now(),
+        };
+        context.terminal.write_result(&tables::format_queue(
+            view,
+            &table,
+            context.terminal.layout,
+        ))?;
         view.notes.iter().for_each(|note| context.terminal.write_stderr_line(note));
     }
     Ok(())

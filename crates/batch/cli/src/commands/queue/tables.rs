@@ -2,117 +2,166 @@
 
 use jiff::Timestamp;
 use piecework_explain::{
+    JobState,
     queue::{DeviceUsage, NamespaceUsage, QueueView, Reservation, RunningJob, WaitingJob},
     text::{count, format_interval, format_time_left, neutralize},
 };
 
 use crate::{
-    limits::{QUEUE_COMMAND_WIDTH, QUEUE_DEFAULT_JOBS},
-    output::{align::align_and_cut, sweep_cells::SweepCells},
+    limits::QUEUE_DEFAULT_JOBS,
+    output::{
+        list::{Layout, Row},
+        sweep_cells::SweepCells,
+    },
 };
 
-/// Returns the tables of namespaces, Jobs, reservations and devices. `sweeps` has each waiting Job.
-pub fn format_queue(view: &QueueView, sweeps: &[SweepCells], now: Timestamp) -> String {
-    let mut lines = Vec::new();
-    if !view.namespaces.is_empty() {
-        lines.push("NAMESPACE\tWEIGHT\tSHARE\tOF\tRUNNING\tWAITING".to_owned());
-        lines.extend(view.namespaces.iter().map(format_namespace));
-        lines.push(String::new());
+/// A Job that runs, waits, or does both with different Pods.
+pub struct QueuedJob<'a> {
+    pub namespace: &'a str,
+    pub name: &'a str,
+    created: Option<Timestamp>,
+    running: Option<&'a RunningJob>,
+    waiting: Option<&'a WaitingJob>,
+}
+
+/// Returns each Job of `view` once, the running ones first.
+pub fn list_jobs(view: &QueueView) -> Vec<QueuedJob<'_>> {
+    let mut jobs = Vec::from_iter(view.running.iter().map(|job| {
+        let RunningJob { namespace, name, created, .. } = job;
+        QueuedJob { namespace, name, created: *created, running: Some(job), waiting: None }
+    }));
+    for job in &view.waiting {
+        let WaitingJob { namespace, name, created, .. } = job;
+        let waiting = Some(job);
+        let is_same = |other: &&mut QueuedJob| (other.namespace, other.name) == (namespace, name);
+        match jobs.iter_mut().take(view.running.len()).find(is_same) {
+            Some(running) => running.waiting = waiting,
+            None => {
+                jobs.push(QueuedJob { namespace, name, created: *created, running: None, waiting })
+            }
+        }
     }
-    if !view.running.is_empty() {
-        lines.push("NAMESPACE\tRUNNING JOB\tPODS\tTIME".into());
-        lines.extend(view.running.iter().map(|job| format_running_job(job, now)));
-        lines.extend(format_omitted(view.omitted_running_jobs));
-        lines.push(String::new());
+    jobs
+}
+
+/// The table of running and waiting Jobs.
+pub struct JobTable<'a> {
+    pub jobs: Vec<(QueuedJob<'a>, SweepCells)>,
+    /// Needs no column if it is the only one.
+    pub own_namespace: &'a str,
+    /// Set if the view leaves out other namespaces.
+    pub is_filtered: bool,
+    pub now: Timestamp,
+}
+
+impl JobTable<'_> {
+    fn list_rows(&self) -> Vec<Row> {
+        let jobs = || self.jobs.iter().map(|(job, _)| job);
+        let is_shared = jobs().any(|job| job.namespace != self.own_namespace);
+        let has_deadlines = jobs().any(|job| job.running.is_some_and(|job| job.deadline.is_some()));
+        let has_waits = jobs().any(|job| job.waiting.is_some());
+        let format_time = |start: Option<_>, end: Option<_>| Some(format_interval(start?, end?));
+        let rows = self.jobs.iter().map(|(job, sweep)| {
+            let running = job.running.map(|job| job.running_pods);
+            let running = running.or(job.waiting.map(|job| job.running_pods)).unwrap_or(0);
+            let state = if running > 0 { JobState::Running } else { JobState::Waiting };
+            let deadline = job.running.and_then(|job| job.deadline);
+            let columns = [
+                (is_shared, "NAMESPACE", Some(job.namespace.to_owned())),
+                (true, "NAME", Some(sweep.name.clone())),
+                (true, "STATUS", Some(state.to_string())),
+                (true, "ITEMS", Some(sweep.items.clone())),
+                (true, "PODS", Some(running.to_string())),
+                (true, "AGE", format_time(job.created, Some(self.now))),
+                (has_deadlines, "TIME LEFT", format_time(Some(self.now), deadline)),
+                (true, "COMMAND", Some(sweep.command.clone())),
+                (has_waits, "WAITS FOR", job.waiting.map(|job| neutralize(&job.message))),
+            ];
+            let shown = columns.into_iter().filter(|(is_shown, ..)| *is_shown);
+            shown.map(|(_, header, cell)| (header, cell.unwrap_or_else(|| "-".into()))).collect()
+        });
+        rows.collect()
     }
-    if view.waiting.is_empty() {
-        lines.push("No Jobs are waiting.".into());
-    } else {
-        lines.push("NAMESPACE\tJOB\tITEMS\tPODS\tAGE\tCOMMAND\tWAITS FOR".into());
-        let jobs = view.waiting.iter().zip(sweeps);
-        lines.extend(jobs.map(|(job, sweep)| format_job(job, sweep, now)));
+}
+
+/// Returns the table of Jobs, followed by those of shares, reservations and devices that apply.
+pub fn format_queue(view: &QueueView, table: &JobTable<'_>, layout: Layout) -> String {
+    let mut text = layout.format_table(&table.list_rows());
+    if table.jobs.is_empty() {
+        text += "No Jobs are running or waiting.\n";
     }
-    lines.extend(format_omitted(view.omitted_jobs));
-    if !view.reservations.is_empty() {
-        lines.push("\nNODE\tRESERVED FOR\tWAITS FOR".into());
-        lines.extend(view.reservations.iter().map(|each| format_reservation(each, now)));
+    if let omitted @ 1.. = view.omitted_running_jobs + view.omitted_jobs {
+        text += &format!("and {}; list all with --limit 0\n", count(omitted as u64, "more Job"));
     }
-    if !view.devices.is_empty() {
-        lines.push("\nNODE\tDEVICE\tUSED\tHELD BY".into());
-        lines.extend(view.devices.iter().map(format_devices));
-    }
-    if view.namespaces.len() > 1 && !view.waiting.is_empty() {
-        lines.push("\nFair share also counts recent usage; see `piecework usage`.".into());
-    }
-    let mut text = align_and_cut(&lines.join("\n"));
     // The end of a reason often has the remedy, so one that was cut is repeated, once.
-    for (job, sweep) in view.waiting.iter().zip(sweeps).take(QUEUE_DEFAULT_JOBS) {
+    let waits = table.jobs.iter().filter_map(|(job, sweep)| Some((job.waiting?, &sweep.name)));
+    for (job, name) in waits.take(QUEUE_DEFAULT_JOBS) {
         let message = neutralize(&job.message);
         if !text.contains(message.trim_end()) {
-            text += &format!("\njob/{} waits for {message}\n", sweep.name);
+            text += &format!("\njob/{name} waits for {message}\n");
         }
+    }
+    let is_shared = view.namespaces.len() > 1 || table.is_filtered;
+    let tables = [
+        Vec::from_iter(view.namespaces.iter().filter(|_| is_shared).map(format_namespace)),
+        view.reservations.iter().map(|each| format_reservation(each, table.now)).collect(),
+        view.devices.iter().flat_map(format_devices).collect(),
+    ];
+    for rows in tables.iter().filter(|rows| !rows.is_empty()) {
+        text += &format!("\n{}", layout.format_table(rows));
+    }
+    if is_shared && !view.waiting.is_empty() {
+        text += "\nFair share also counts recent usage; see `piecework usage`.\n";
     }
     text
 }
 
-fn format_omitted(jobs: usize) -> Option<String> {
-    (jobs > 0).then(|| format!("and {}; list all with --limit 0", count(jobs as u64, "more Job")))
-}
-
-fn format_running_job(job: &RunningJob, now: Timestamp) -> String {
-    let RunningJob { namespace, name, running_pods, deadline } = job;
-    format!("{namespace}\t{name}\t{running_pods}\t{}", format_time_left(*deadline, now))
-}
-
-fn format_reservation(reservation: &Reservation, now: Timestamp) -> String {
+fn format_reservation(reservation: &Reservation, now: Timestamp) -> Row {
     let Reservation { node, holder, waits_for } = reservation;
     let awaited = waits_for
         .as_ref()
         .map(|job| format!("{} ({})", neutralize(&job.name), format_time_left(job.deadline, now)));
-    format!("{node}\t{}\t{}", neutralize(holder), format_optional(awaited))
+    vec![
+        ("NODE", node.clone()),
+        ("RESERVED FOR", neutralize(holder)),
+        ("WAITS FOR", format_optional(awaited)),
+    ]
 }
 
 fn format_optional(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "?".into(), |value| value.to_string())
 }
 
-fn format_namespace(usage: &NamespaceUsage) -> String {
+fn format_namespace(usage: &NamespaceUsage) -> Row {
     let format_counts = |jobs: usize, pods: usize| match (jobs, pods) {
         (0, 0) => "-".to_owned(),
         _ if pods == jobs || pods == 0 => count(jobs as u64, "Job"),
         _ => format!("{}, {}", count(jobs as u64, "Job"), count(pods as u64, "Pod")),
     };
-    [
-        usage.name.clone(),
-        format_optional(usage.weight),
-        format_optional(usage.share.map(|share| format!("{:.0}%", share * 100.0))),
-        usage.dominant_resource.clone().unwrap_or_else(|| "-".into()),
-        format_counts(usage.running_jobs, usage.running_pods),
-        format_counts(usage.waiting_jobs, usage.waiting_pods),
+    vec![
+        ("NAMESPACE", usage.name.clone()),
+        ("WEIGHT", format_optional(usage.weight)),
+        ("SHARE", format_optional(usage.share.map(|share| format!("{:.0}%", share * 100.0)))),
+        ("OF", usage.dominant_resource.clone().unwrap_or_else(|| "-".into())),
+        ("RUNNING", format_counts(usage.running_jobs, usage.running_pods)),
+        ("WAITING", format_counts(usage.waiting_jobs, usage.waiting_pods)),
     ]
-    .join("\t")
 }
 
-fn format_job(job: &WaitingJob, sweep: &SweepCells, now: Timestamp) -> String {
-    let pods = match job.running_pods + job.waiting_pods {
-        0 => "-".to_owned(),
-        total => format!("{}/{total}", job.running_pods),
-    };
-    let age = format_optional(job.created.map(|created| format_interval(created, now)));
-    let SweepCells { name, items, command } = sweep;
-    let command = console::truncate_str(command, QUEUE_COMMAND_WIDTH, "...");
-    let message = neutralize(&job.message);
-    format!("{}\t{name}\t{items}\t{pods}\t{age}\t{command}\t{message}", job.namespace)
-}
-
-/// Returns one line per holder.
-fn format_devices(usage: &DeviceUsage) -> String {
-    let holders = usage.holders.iter().map(|holder| {
+/// Returns one row per holder. Only the first names the device.
+fn format_devices(usage: &DeviceUsage) -> Vec<Row> {
+    let mut holders = Vec::from_iter(usage.holders.iter().map(|holder| {
         let kind = if holder.kind == "Job" { "" } else { "Pod " };
         neutralize(&format!("{kind}{}/{} ({})", holder.namespace, holder.name, holder.count))
+    }));
+    if holders.is_empty() {
+        holders.push("-".into());
+    }
+    let used = format!("{}/{}", usage.used, format_optional(usage.total));
+    let mut device = [usage.node.clone(), neutralize(&usage.resource), used];
+    let rows = holders.into_iter().map(|holder| {
+        let [node, resource, used] = std::mem::take(&mut device);
+        vec![("NODE", node), ("DEVICE", resource), ("USED", used), ("HELD BY", holder)]
     });
-    let holders = Vec::from_iter(holders).join("\n\t\t\t");
-    let holders = if holders.is_empty() { "-" } else { &holders };
-    let total = format_optional(usage.total);
-    format!("{}\t{}\t{}/{total}\t{holders}", usage.node, neutralize(&usage.resource), usage.used)
+    rows.collect()
 }

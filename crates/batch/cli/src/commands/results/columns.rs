@@ -13,6 +13,10 @@ use piecework_jobs::results::{
 };
 use serde_json::{Value, json};
 
+use crate::output::list::{GAP, Layout};
+
+/// The digits of a fraction in a terminal, as with `%g`.
+const SIGNIFICANT_DIGITS: usize = 6;
 /// The parameters follow the first column, and the fields the last.
 const BUILT_IN: [&str; 14] = [
     "index",
@@ -32,7 +36,6 @@ const BUILT_IN: [&str; 14] = [
 ];
 /// `-o table` cuts a longer cell.
 const MAX_CELL_BYTES: usize = 40;
-const GAP: usize = 2;
 
 /// Returns an item's cells before `outputEncoding`.
 pub(super) async fn describe_item(reader: &mut ResultReader, item: &ItemResult) -> Vec<Value> {
@@ -80,10 +83,11 @@ pub(super) struct Columns {
     fields: Vec<String>,
     /// The width of each column's widest measured cell.
     widths: Vec<usize>,
+    layout: Layout,
 }
 
 impl Columns {
-    pub fn new(parameters: &[String]) -> Self {
+    pub fn new(parameters: &[String], layout: Layout) -> Self {
         let mut names = Vec::from(BUILT_IN.map(String::from));
         for (position, parameter) in parameters.iter().enumerate() {
             let mut name = parameter.clone();
@@ -94,7 +98,7 @@ impl Columns {
         }
         let output = names.len() - 1;
         let widths = vec![0; names.len() + MAX_FIELDS];
-        Self { names, output, lacks_fields: false, fields: Vec::new(), widths }
+        Self { names, output, lacks_fields: false, fields: Vec::new(), widths, layout }
     }
 
     pub fn find(&self, name: &str) -> Option<usize> {
@@ -124,14 +128,15 @@ impl Columns {
 
     /// Makes room for a row of `-o table`.
     pub fn measure(&mut self, cells: &[FieldValue]) {
-        for (width, cell) in self.widths.iter_mut().zip(cells) {
-            *width = measure_text_width(&format_cell(&cell.to_text())).max(*width);
+        for (column, cell) in cells.iter().enumerate() {
+            let width = measure_text_width(&self.format_value(column, cell));
+            self.widths[column] = self.widths[column].max(width);
         }
     }
 
-    /// Divides the columns of `-o table` into those that fit into `room`, and the others.
+    /// Divides the columns of `-o table` into those that fit into the terminal, and the others.
     /// `sorted` always fits.
-    pub fn fit(&self, mut room: usize, sorted: usize) -> (Vec<usize>, Vec<usize>) {
+    pub fn fit(&self, sorted: usize) -> (Vec<usize>, Vec<usize>) {
         let mut wanted = Vec::from_iter(0..=self.find("state").unwrap_or(0));
         wanted.extend(self.output + usize::from(!self.fields.is_empty())..self.names.len());
         wanted.extend(["reason", "seconds"].into_iter().filter_map(|name| self.find(name)));
@@ -139,7 +144,7 @@ impl Columns {
         if !wanted.contains(&sorted) {
             wanted.push(sorted);
         }
-        room = room.saturating_sub(self.width(sorted));
+        let mut room = self.layout.width.unwrap_or(usize::MAX).saturating_sub(self.width(sorted));
         wanted.into_iter().partition(|&column| {
             let needed = if column == sorted { 0 } else { self.width(column) + GAP };
             room.checked_sub(needed).inspect(|rest| room = *rest).is_some()
@@ -150,13 +155,34 @@ impl Columns {
         measure_text_width(&format_cell(&self.names[column])).max(self.widths[column])
     }
 
-    /// Returns a line of `-o table`, given the text of each `shown` column.
-    pub fn align(&self, shown: &[usize], texts: &[String]) -> String {
+    /// Returns the header of `-o table`.
+    pub fn format_header(&self, shown: &[usize]) -> String {
+        self.layout.paint_header(&self.align(shown, |column| format_cell(&self.names[column])))
+    }
+
+    /// Returns a line of `-o table`, given the cells of all columns.
+    pub fn format_row(&self, shown: &[usize], cells: &[FieldValue]) -> String {
+        self.align(shown, |column| self.format_value(column, &cells[column]))
+    }
+
+    fn align(&self, shown: &[usize], format: impl Fn(usize) -> String) -> String {
         let mut line = String::new();
-        for (&column, text) in shown.iter().zip(texts) {
-            line += &pad_str(&format_cell(text), self.width(column) + GAP, Alignment::Left, None);
+        for &column in shown {
+            line += &pad_str(&format(column), self.width(column) + GAP, Alignment::Left, None);
         }
         line.trim_end().to_owned()
+    }
+
+    /// Rounds a measured number for a person. A parameter is text, and so stays as it was written.
+    fn format_value(&self, column: usize, cell: &FieldValue) -> String {
+        match cell.as_json().parse::<f64>() {
+            Ok(number) if self.layout.width.is_some() && cell.as_json().contains('.') => {
+                let rounded = format!("{number:.*e}", SIGNIFICANT_DIGITS - 1);
+                format!("{:?}", rounded.parse().unwrap_or(number))
+            }
+            _ if self.names[column] == "state" => self.layout.paint_state(&cell.to_text()),
+            _ => format_cell(&cell.to_text()),
+        }
     }
 }
 
@@ -170,7 +196,8 @@ mod tests {
 
     #[test]
     fn renames_only_parameters_whose_name_is_taken() {
-        let columns = Columns::new(&["node", "parameter_node", "rate"].map(String::from));
+        let columns =
+            Columns::new(&["node", "parameter_node", "rate"].map(String::from), Layout::default());
         let expected = ["index", "parameter_parameter_node", "parameter_node", "rate", "state"];
         assert_eq!(columns.names[..5], expected);
     }

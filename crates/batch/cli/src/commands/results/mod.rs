@@ -87,7 +87,8 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     let format = options.output.or(options.sort.as_ref().map(|_| TableFormat::Table));
     let sort = options.sort.as_deref().unwrap_or("index");
     let parameters = Parameters::from_job(&reader.job);
-    let mut table = format.map(|format| ResultTable::new(format, parameters.names(), sort));
+    let mut table =
+        format.map(|format| ResultTable::new(format, parameters.names(), sort, terminal.layout));
     let prints_bytes = options.dir.is_none() && table.is_none();
     let mut printer = Printer::new(terminal);
     while let Some(item) = reader.next_item().await? {
@@ -133,7 +134,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     terminal.write_stderr_line(&downloader.summarize());
     match (downloader.ensure_whole(), reader.finish()) {
         (Err(files), Err(output)) => {
-            terminal.write_stderr_line(&files.to_string());
+            terminal.write_stderr_line(&files.to_message());
             Err(output)
         }
         (files, output) => files.and(output),

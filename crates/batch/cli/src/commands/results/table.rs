@@ -6,7 +6,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::ValueEnum;
-use piecework_client::untyped::Failure;
+use piecework_client::untyped::{Failure, Reporter};
 use piecework_explain::text::neutralize;
 use piecework_jobs::{
     output::list_spool_directories,
@@ -19,12 +19,10 @@ use serde_json::{Value, json};
 use tempfile::SpooledTempFile;
 
 use super::columns::Columns;
-use crate::terminal::Terminal;
+use crate::{output::list::Layout, terminal::Terminal};
 
 /// Bytes of output in memory. A multiple of 3, so that Base64 pads only the last block.
 const BLOCK_BYTES: usize = 3 << 18;
-/// The width of a table that does not go to a terminal.
-const DEFAULT_WIDTH: u16 = 100;
 
 /// The formats of `results -o` and `usage -o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -58,12 +56,12 @@ pub(super) struct ResultTable<'a> {
 
 impl<'a> ResultTable<'a> {
     /// `sort` is the value of `--sort`.
-    pub fn new(format: TableFormat, parameters: &[String], sort: &'a str) -> Self {
+    pub fn new(format: TableFormat, parameters: &[String], sort: &'a str, layout: Layout) -> Self {
         Self {
             format,
             sort: sort.strip_prefix('-').unwrap_or(sort),
             descends: sort.starts_with('-'),
-            columns: Columns::new(parameters),
+            columns: Columns::new(parameters, layout),
             rows: Vec::new(),
             spool: create_buffer(),
             output: create_buffer(),
@@ -114,8 +112,8 @@ impl<'a> ResultTable<'a> {
     /// Prints all rows. Fails before the first if there is no column to sort by.
     pub fn print(mut self, terminal: &Terminal) -> Result<(), Failure> {
         if self.columns.lacks_fields {
-            terminal.write_stderr_line(&format!(
-                "Warning: some fields were left out; the limits are {MAX_FIELDS} fields, \
+            terminal.warn(&format!(
+                "some fields were left out; the limits are {MAX_FIELDS} fields, \
                  {MAX_FIELD_BYTES} bytes for a name or value, and {MAX_LINE_BYTES} for the line"
             ));
         }
@@ -127,12 +125,12 @@ impl<'a> ResultTable<'a> {
         let mut rows = std::mem::take(&mut self.rows);
         rows.sort_by(|a, b| a.key.compare(&b.key, self.descends));
 
-        let (shown, hidden) = self.choose_columns(terminal, sorted);
+        let (shown, hidden) = self.choose_columns(sorted);
         let [header, hidden] = [&shown, &hidden].map(|columns| {
             Vec::from_iter(columns.iter().map(|&column| self.columns.names[column].clone()))
         });
         let (start, separator, end) = match self.format {
-            TableFormat::Table => (self.columns.align(&shown, &header), "\n", ""),
+            TableFormat::Table => (self.columns.format_header(&shown), "\n", ""),
             TableFormat::Csv => (format_record(&header)? + ",output", "\n", ""),
             TableFormat::Json => ("[".to_owned(), ",\n", "\n]"),
         };
@@ -150,11 +148,9 @@ impl<'a> ResultTable<'a> {
     }
 
     /// Returns the columns to print before the encoded output, and those that have no room.
-    fn choose_columns(&self, terminal: &Terminal, sorted: usize) -> (Vec<usize>, Vec<usize>) {
+    fn choose_columns(&self, sorted: usize) -> (Vec<usize>, Vec<usize>) {
         if self.format == TableFormat::Table {
-            let size =
-                console::Term::stdout().size_checked().filter(|_| terminal.stdout_is_terminal);
-            return self.columns.fit(size.map_or(DEFAULT_WIDTH, |(_, width)| width).into(), sorted);
+            return self.columns.fit(sorted);
         }
         let encoding = self.columns.output - 1;
         let fields = self.columns.output + 1..self.columns.names.len();
@@ -175,7 +171,7 @@ impl<'a> ResultTable<'a> {
         cells.resize(self.columns.names.len(), FieldValue::default());
         let list_texts = || Vec::from_iter(shown.iter().map(|&column| cells[column].to_text()));
         let (start, end) = match self.format {
-            TableFormat::Table => (self.columns.align(shown, &list_texts()), ""),
+            TableFormat::Table => (self.columns.format_row(shown, &cells), ""),
             TableFormat::Csv => (format_record(&list_texts())? + ",", ""),
             TableFormat::Json => {
                 let members = shown.iter().map(|&column| {
@@ -292,7 +288,8 @@ mod tests {
 
     /// Returns stdout and stderr for items with these outputs. The parameter `rate` counts from 9.
     fn print(format: TableFormat, sort: &str, outputs: &[&str]) -> Result<[String; 2], Failure> {
-        let mut table = ResultTable::new(format, &["rate".to_owned()], sort);
+        let layout = Layout { width: Some(100), has_color: false };
+        let mut table = ResultTable::new(format, &["rate".to_owned()], sort, layout);
         for (index, output) in outputs.iter().enumerate() {
             let mut cells = vec![json!(index), json!((index + 9).to_string()), json!("Succeeded")];
             cells.resize(table.columns.output - 1, Value::Null);
@@ -332,6 +329,15 @@ mod tests {
         let [out, err] = print(TableFormat::Table, "f60", &outputs).unwrap();
         assert!(out.contains("f60\n60 ") && out.lines().all(|line| line.len() <= 100), "{out}");
         assert!(err.contains("fields were left out") && err.contains("f59, f61"), "{err}");
+    }
+
+    #[test]
+    fn only_a_terminal_gets_rounded_numbers() {
+        let outputs = [r#"{"a":0.13833333333333334,"b":1.25e-9,"c":"1.23456789","d":12345678}"#];
+        let [table, _] = print(TableFormat::Table, "index", &outputs).unwrap();
+        assert!(table.ends_with("  0.138333  1.25e-9  1.23456789  12345678\n"), "{table}");
+        let [csv, _] = print(TableFormat::Csv, "index", &outputs).unwrap();
+        assert!(csv.contains(",0.13833333333333334,"), "{csv}");
     }
 
     #[test]

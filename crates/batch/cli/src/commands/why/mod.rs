@@ -19,9 +19,7 @@ use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};
 
 use super::select::resolve_namespace;
-use crate::{
-    Context, JobAccess, JobQuery, ServerFlags, options::Scope, output::job_summary::JobSummary,
-};
+use crate::{Context, JobAccess, JobQuery, options::Scope, output::job_summary::JobSummary};
 
 /// Options for `why`.
 #[derive(Debug, Clone, Args)]
@@ -54,20 +52,19 @@ impl WhyOptions {
 }
 
 /// Prints the explanation of a Job or CronJob.
-pub async fn why(
-    context: &Context,
-    options: WhyOptions,
-    server: &ServerFlags,
-) -> Result<(), Failure> {
+pub async fn why(context: &Context, options: WhyOptions) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
-    let arguments = server.to_arguments(options.scope.namespace.as_deref());
+    let arguments = context.client.list_scope_arguments(namespace);
     let workload = options.workload.as_deref().unwrap_or_default();
     let named = scheduled_runs::resolve(&context.client, namespace, workload).await?;
     let (text, object) = match &named {
         Named::Job(name) => render_job(&read_job(context, namespace, name, &arguments).await?),
         Named::Schedule(name) => render_cron_job(context, namespace, name, &arguments).await?,
     };
-    context.terminal.write_result(&options.output.as_ref().map_or(text, |_| format_pretty(&object)))
+    match options.output {
+        Some(_) => context.terminal.write_result(&format_pretty(&object)),
+        None => context.terminal.write_report(&text),
+    }
 }
 
 /// Explains on stderr the newest Jobs that have failed or not finished, on a temporary server that
@@ -95,7 +92,7 @@ pub async fn report_unsuccessful(context: &Context) -> Result<(), Failure> {
         let mut explanation = explain(&snapshot);
         explanation.commands.clear();
         if explanation.state != JobState::Complete {
-            context.terminal.write_stderr(explanation.to_string().as_bytes());
+            context.terminal.write_stderr_line(explanation.to_string().trim_end());
             reported += 1;
         }
     }

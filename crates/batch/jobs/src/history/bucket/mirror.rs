@@ -37,6 +37,7 @@ use crate::{
     fields::{encode, find_inputs},
     requests::{decode, get_job},
     status::determine_outcome,
+    suggestion::suggest_for,
 };
 
 /// The shortest and the longest pause between two reads of a running Job's records.
@@ -242,10 +243,10 @@ impl Mirror {
         };
         let Err(error) = saving.await else { return };
         let name = job.name_any();
-        self.cluster.report(&format!("Warning: cannot save job/{name} in {}: {error}", self.url));
+        self.cluster.warn(&format!("cannot save job/{name} in {}: {error}", self.url));
         if read_number(job) > 0 && determine_outcome(job).is_none() {
-            self.cluster
-                .report(&format!("its items may not start; `piecework why {name}` tries again"));
+            let why = suggest_for(&self.cluster, job, &["why", &name]);
+            self.cluster.report(&format!("its items may not start; `{why}` tries again"));
         }
     }
 
