@@ -10,6 +10,7 @@ pub mod devices;
 pub mod doctor;
 pub mod engine;
 pub mod generate;
+pub(crate) mod habits;
 pub mod help;
 pub mod history;
 pub mod node;
@@ -72,13 +73,13 @@ pub enum Command {
     /// Run only the controllers, against any Kubernetes API server.
     #[command(after_help = help::examples::CONTROLLERS)]
     Controllers(ControllersOptions),
-    /// Run a command or a manifest without a server, and exit with its result.
+    /// Run a manifest or a command, and exit with its result.
     Run(Box<RunOptions>),
-    /// Send a command or a manifest to a server, and print the Job's name.
+    /// Queue a manifest or a command, and print the Job's name.
     Submit(Box<SubmitOptions>),
     /// Run a finished Job again, or only its failed items.
     Rerun(Box<RerunOptions>),
-    /// Run a program, such as a test suite, with KUBECONFIG set to a temporary server.
+    /// Run a program with KUBECONFIG set to a temporary server.
     With(Box<with::WithOptions>),
     /// Open the dashboard in a browser.
     Ui(ui::UiOptions),
@@ -87,7 +88,7 @@ pub enum Command {
     /// Manage container images.
     #[command(after_help = help::examples::IMAGE)]
     Image(ImageOptions),
-    /// List or delete the PersistentVolumeClaims that local runs have kept.
+    /// List or delete the volume claims that local runs have kept.
     #[command(after_help = help::examples::CLAIMS)]
     Claims(ClaimsOptions),
     /// Copy, back up or restore a server's data.

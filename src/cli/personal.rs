@@ -13,10 +13,10 @@ pub const HEADING: &str = "Personal server";
 #[command(next_help_heading = HEADING)]
 #[group(multiple = false)]
 pub struct PersonalFlags {
-    /// Start it in the background, as `piecework submit` does, and continue its work.
+    /// Start your personal server in the background, as `piecework submit` does, and continue its work.
     #[arg(long)]
     pub start: bool,
-    /// Stop it. Running Pods go on, and the rest of its work waits for its next start.
+    /// Stop your personal server. Running Pods go on, and the rest of its work waits for its next start.
     #[arg(long)]
     pub stop: bool,
     /// Stop it, or any other server of the data directory, and end its Pods on this host. Objects,

@@ -28,6 +28,7 @@ use crate::{
         self, Arguments, build_ignored_flag_warnings,
         config::{LogFormat, find_key, to_variable_name},
     },
+    client::print_note,
     process::logging::format_json_line,
 };
 
@@ -44,11 +45,15 @@ pub struct UsageError {
 impl UsageError {
     /// Prints the message in the requested log format and exits.
     pub fn exit(&self) -> ! {
-        if self.format == LogFormat::Text || !self.error.use_stderr() {
-            self.error.exit();
+        match self.format {
+            _ if !self.error.use_stderr() => self.error.exit(),
+            LogFormat::Text => print_note(self.error.to_string().trim_end()),
+            LogFormat::Json => {
+                let line =
+                    format_json_line(tracing::Level::ERROR, &resolver::summarize(&self.error));
+                let _ = std::io::stderr().write_all(line.as_bytes());
+            }
         }
-        let line = format_json_line(tracing::Level::ERROR, &resolver::summarize(&self.error));
-        let _ = std::io::stderr().write_all(line.as_bytes());
         std::process::exit(self.error.exit_code())
     }
 }
@@ -63,6 +68,8 @@ pub fn parse(
     args: Vec<OsString>,
     environment: &Environment,
 ) -> Result<Arguments, UsageError> {
+    let subcommand = args.iter().skip(1).find(|word| !word.as_encoded_bytes().starts_with(b"-"));
+    let builds_job = subcommand.is_some_and(|name| name == "run" || name == "submit");
     let mut resolver = Resolver::new(&command, args, environment);
     let parsed = resolver.parse(command).and_then(|matches| {
         let mut arguments = Arguments::from_arg_matches(&matches)?;
@@ -73,6 +80,7 @@ pub fn parse(
         arguments.warnings.extend(build_ignored_flag_warnings(&matches));
         Ok(arguments)
     });
+    let parsed = if builds_job { parsed.map_err(cli::habits::explain) } else { parsed };
     parsed.map_err(|error| UsageError { error, format: resolver.find_log_format() })
 }
 

@@ -29,7 +29,8 @@ pub const GROUPS: &[(&str, &[&str])] = &[
 
 /// Returns the definition of [`Arguments`] with its subcommands and options grouped.
 pub fn build_command() -> Command {
-    let command = Arguments::command().mut_subcommands(headings::assign_headings);
+    let command =
+        Arguments::command().mut_subcommands(headings::assign_headings).mut_subcommands(join_lines);
     let header = command.get_styles().get_header();
     let literal = command.get_styles().get_literal();
     let width = command.get_subcommands().map(|sub| sub.get_name().len()).max().unwrap_or(0);
@@ -44,6 +45,15 @@ pub fn build_command() -> Command {
     }
     template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
     command.help_template(template).after_help(examples::PIECEWORK)
+}
+
+/// Joins the lines of the notes after a command's options, so that clap can wrap them.
+fn join_lines(command: Command) -> Command {
+    let notes = command.get_after_help().unwrap_or_default().to_string();
+    let join =
+        |text: &str| if text.contains("\n  ") { text.into() } else { text.replace('\n', " ") };
+    let notes = Vec::from_iter(notes.split("\n\n").map(join)).join("\n\n");
+    command.after_help(notes).mut_subcommands(join_lines)
 }
 
 /// Returns the definition to document: each subcommand has its full name and the global flags, and

@@ -129,20 +129,22 @@ fn an_option_is_written_the_same_way_in_every_command() {
 
 #[test]
 fn short_help_fits_one_screen_and_names_real_options() {
-    for name in ["run", "submit"] {
+    let mut problems = Vec::new();
+    for command in list_commands(&build_documented_command()) {
+        let name = command.get_bin_name().unwrap();
         let [short, long] = ["-h", "--help"].map(|flag| {
-            let arguments = ["piecework", name, flag].map(Into::into);
-            let command = summarize(build_command(), &arguments);
+            let arguments = Vec::from_iter(name.split(' ').chain([flag]).map(Into::into));
+            let command = summarize(build_command().term_width(80), &arguments);
             command.try_get_matches_from(arguments).unwrap_err().to_string()
         });
-        assert!(
-            short.lines().count() < 24 && short.lines().all(|line| line.len() <= 80),
-            "{short}"
-        );
-        assert!(long.contains("--webhook-secret"), "{long}");
-        let words = Vec::from_iter(long.split([' ', ',', '\n']));
-        for flag in short.split([' ', ',', '`']).filter(|word| word.starts_with('-')) {
-            assert!(words.contains(&flag), "`{name}` has no {flag}");
+        if short.lines().map(|line| line.len().div_ceil(80).max(1)).sum::<usize>() > 23 {
+            problems.push(short.clone());
+        }
+        let words = Vec::from_iter(long.split([' ', ',', '\n', '`']));
+        let options = short.lines().filter(|line| line.starts_with("  -"));
+        for flag in options.flat_map(|line| line.split([' ', ',', ';'])) {
+            assert!(!flag.starts_with('-') || words.contains(&flag), "`{name}` has no {flag}");
         }
     }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
