@@ -24,7 +24,7 @@ test("shows shares, devices and waiting Jobs", async ({ page, installation, star
   await expectAccessibleLayouts(page);
 
   await page.getByRole("combobox", { name: "Namespace" }).selectOption("speech");
-  await expect(region(page, "Waiting Jobs").getByRole("link")).toHaveText(["finetune"]);
+  await expect(region(page, "Jobs").getByRole("link")).toHaveText(["transcribe", "finetune"]);
   await expect(devices).toContainText("4 of 4");
   await link(page, "finetune").click();
   await expect(explanation(page)).toContainText("nvidia.com/gpu");
@@ -55,10 +55,10 @@ test("a restricted user sees the start of their backlog @smoke", async ({
   const kubeconfig = await installation.createUser("ann", "view", "default");
   await signIn(page, startGateway("--kubeconfig", kubeconfig), "/queue");
 
-  const waiting = region(page, "Waiting Jobs");
+  const waiting = region(page, "Jobs");
   await expect(waiting).toContainText("Showing 100 of 102");
   await expect(waiting.getByRole("link")).toHaveCount(100);
-  await expect(row(page, "default")).toContainText("Share unknown");
+  await expect(region(page, "Shares")).toHaveCount(0);
   await expect(page.getByRole("main").getByRole("status").first()).toContainText(/nodes/i);
   await expect(page.getByRole("main")).not.toContainText("private");
 });

@@ -41,6 +41,6 @@ test("queue", async ({ page, installation, startGateway }) => {
   await seedSharedHost(installation);
   await signIn(page, startGateway("--data-dir", installation.directory), "/queue");
   await expect(row(page, "finetune")).toContainText("nvidia.com/gpu");
-  const waiting = (await region(page, "Waiting Jobs").boundingBox())!;
-  await save(page, "queue", Math.ceil(waiting.y + waiting.height) + 20);
+  const last = (await region(page, "Devices").boundingBox())!;
+  await save(page, "queue", Math.ceil(last.y + last.height) + 20);
 });

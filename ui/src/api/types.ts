@@ -56,7 +56,7 @@ export type CreatedJob = { namespace: string, name: string, };
  */
 export type CronJobList = { cronJobs: Array<CronJobRow>, warnings: Warnings, };
 
-export type CronJobRow = { namespace: string, name: string, schedule: string, timeZone: string, suspended: boolean, concurrencyPolicy: string, nextRuns: Array<string>, recentJobs: Array<JobRow>, };
+export type CronJobRow = { namespace: string, name: string, command: string | null, schedule: string, timeZone: string, suspended: boolean, concurrencyPolicy: string, nextRuns: Array<string>, recentJobs: Array<JobRow>, };
 
 /**
  * GET /usage?since=TIME returns these, oldest first. A day is a date in UTC.
@@ -335,9 +335,13 @@ export type PlotPoint = { index: number, values: Array<string>, value: number, }
 export type Program = { image: string | null, command: string, };
 
 /**
- * The shares, Jobs and devices of a cluster. Unknown values are serialized as `null`.
+ * GET /queue
  */
 export type Queue = {
+/**
+ * By `NAMESPACE/NAME`, for the listed Jobs that run a command and that the user may read.
+ */
+commands: { [key in string]: string },
 /**
  * The namespaces with unfinished Jobs or Pods, by name.
  */
@@ -351,6 +355,14 @@ waiting: Array<WaitingJob>,
  * The number of waiting Jobs that are not listed.
  */
 omittedJobs: number,
+/**
+ * The latest deadline first, after the Jobs without one.
+ */
+running: Array<RunningJob>,
+/**
+ * The number of running Jobs that are not listed.
+ */
+omittedRunningJobs: number,
 /**
  * By node, then resource.
  */
@@ -391,6 +403,15 @@ export type RunLocation = { job: JobRow,
  * The index of the item in that run.
  */
 index: number | null, };
+
+/**
+ * A Job with a running Pod.
+ */
+export type RunningJob = { namespace: string, name: string, created: string | null, runningPods: number,
+/**
+ * When the last of these Pods runs out of time, or `None` if one has no time limit.
+ */
+deadline: string | null, };
 
 /**
  * GET /session
@@ -442,4 +463,8 @@ export type Warnings = Array<string>;
 /**
  * The programs and requests of each Pod, and the devices that all of them hold.
  */
-export type Workload = { programs: Array<Program>, requests: Resources, devices: Array<string>, };
+export type Workload = { programs: Array<Program>, requests: Resources, devices: Array<string>,
+/**
+ * The names of the service Pods that a manifest runs beside the Job.
+ */
+services: Array<string>, };

@@ -11,7 +11,7 @@ export function Progress({ job }: { job: JobRow }) {
   const segments = {
     succeeded,
     failed: Math.min(failed, total - succeeded - active),
-    active: waiting ? 0 : active,
+    started: waiting ? 0 : active,
   };
   return (
     <div class="progress">

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, env, fs};
 
-use piecework_explain::queue::QueueView;
 use ts_rs::{Config, TS, TypeVisitor};
 
 use crate::{ApiError, actions::ActionResult, views};
@@ -37,7 +36,7 @@ fn committed_types_are_current() {
     let mut types = Declarations::default();
     types.visit::<ActionResult>();
     types.visit::<ApiError>();
-    types.visit::<QueueView>();
+    types.visit::<crate::views::queue::Queue>();
     types.visit::<views::attempts::AttemptList>();
     types.visit::<views::cron_jobs::CronJobList>();
     types.visit::<views::files::CollectedFiles>();

@@ -33,6 +33,7 @@ export function CronJobRow({ cronJob, checkPermission }: CronJobRowProps) {
         <a class="object-name" href={withQuery("/", { namespace, search: name })} data-row>
           {name}
         </a>
+        {cronJob.command && <code class="small cron-command">{cronJob.command}</code>}
         <div class="small muted">
           {namespace}
           {cronJob.concurrencyPolicy !== "Allow" &&

@@ -1,4 +1,5 @@
 import type { ComponentChildren } from "preact";
+import { useSession } from "../../api/session";
 import type { JobDetail } from "../../api/types";
 import { Badge, CopyCommand, Progress, RelativeTime, StateBadge } from "../../components";
 import { formatCount, formatDuration, formatRate, secondsBetween } from "../../format";
@@ -8,6 +9,7 @@ import { logsUrl } from "./links";
 
 export function Header({ detail }: { detail: JobDetail }) {
   const { job } = detail;
+  const { user } = useSession();
   const { namespace, startedAt, finishedAt } = job;
   const elapsing = job.state === "Running" || job.state === "Waiting";
   return (
@@ -47,7 +49,7 @@ export function Header({ detail }: { detail: JobDetail }) {
           {job.parallelism !== undefined && (
             <Fact name="Parallelism">{formatCount(job.parallelism)}</Fact>
           )}
-          {job.owner && <Fact name="Owner">{job.owner}</Fact>}
+          {job.owner && job.owner !== user && <Fact name="Owner">{job.owner}</Fact>}
           <Fact name={job.runNumber > 0 ? "Last run" : "Created"}>
             <RelativeTime time={job.createdAt} />
           </Fact>

@@ -62,7 +62,7 @@ export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWar
       type="search"
       aria-label="Search items"
       aria-keyshortcuts="/"
-      placeholder="Search, or name=value"
+      placeholder="Text or name=value"
       value={query.search}
       onInput={(event) => update({ search: event.currentTarget.value })}
     />

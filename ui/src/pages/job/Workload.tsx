@@ -11,7 +11,7 @@ const MAX_DEVICES = 8;
 
 export function Workload({ detail }: { detail: JobDetail }) {
   const { job, workload } = detail;
-  const { programs, requests, devices } = workload;
+  const { programs, requests, devices, services } = workload;
   return (
     <section class="card card-body" aria-label="Workload">
       <dl class="facts">
@@ -22,6 +22,7 @@ export function Workload({ detail }: { detail: JobDetail }) {
             {devices.length > MAX_DEVICES && ` and ${devices.length - MAX_DEVICES} more`}
           </Fact>
         )}
+        {services.length > 0 && <Fact name="Service Pods">{services.join(", ")}</Fact>}
         <Fact name={`Requests per ${job.command ? "item" : "Pod"}`}>
           {formatResources(requests).join(" · ") || "None"}
         </Fact>

@@ -26,6 +26,8 @@ export function JobTable({ jobs }: { jobs: JobRow[] }) {
   // A Job that a filter hides is never acted on.
   const selectable = jobs.filter((job) => !job.archived);
   const selected = selectable.filter((job) => uids.has(job.uid));
+  const hasOwners =
+    query.get("sort") === "owner" || jobs.some((job) => job.owner !== jobs[0]?.owner);
 
   function renderCheckbox(label: string, rows: JobRow[]) {
     const checked = rows.length > 0 && rows.every((job) => uids.has(job.uid));
@@ -62,7 +64,7 @@ export function JobTable({ jobs }: { jobs: JobRow[] }) {
         <thead>
           <tr>
             <td class="jobs-select">{renderCheckbox("Select all", selectable)}</td>
-            {COLUMNS.map(renderHeader)}
+            {COLUMNS.filter(({ title }) => hasOwners || title !== "Owner").map(renderHeader)}
           </tr>
         </thead>
         <tbody>
@@ -70,6 +72,7 @@ export function JobTable({ jobs }: { jobs: JobRow[] }) {
             <Row
               key={job.uid}
               job={job}
+              showOwner={hasOwners}
               checkbox={renderCheckbox(`Select ${job.name}`, job.archived ? [] : [job])}
             />
           ))}
@@ -80,7 +83,8 @@ export function JobTable({ jobs }: { jobs: JobRow[] }) {
   );
 }
 
-function Row({ job, checkbox }: { job: JobRow; checkbox: ComponentChildren }) {
+function Row(props: { job: JobRow; showOwner: boolean; checkbox: ComponentChildren }) {
+  const { job, showOwner, checkbox } = props;
   return (
     <tr>
       <td class="jobs-select">{checkbox}</td>
@@ -98,9 +102,11 @@ function Row({ job, checkbox }: { job: JobRow; checkbox: ComponentChildren }) {
           {job.archived && " · archived"}
         </div>
       </td>
-      <td class="jobs-owner" data-label="Owner" title={job.owner}>
-        {job.owner}
-      </td>
+      {showOwner && (
+        <td class="jobs-owner" data-label="Owner" title={job.owner}>
+          {job.owner}
+        </td>
+      )}
       <td class="jobs-state">
         <StateBadge state={job.state} />
       </td>

@@ -82,7 +82,7 @@ export function JobsPage() {
             type="search"
             aria-label="Search Jobs"
             aria-keyshortcuts="/"
-            placeholder="Search names, commands, directories"
+            placeholder="Search names or commands"
             value={search}
             onInput={(event) => setQuery({ search: event.currentTarget.value })}
           />

@@ -3,8 +3,8 @@ import type { Queue } from "../../api/types";
 import { Card, EmptyState, ErrorState, Loading, NamespaceFilter, Warnings } from "../../components";
 import { useQuery, useTitle, withQuery } from "../../router";
 import { Devices } from "./Devices";
+import { QueuedJobs } from "./QueuedJobs";
 import { Shares } from "./Shares";
-import { WaitingJobs } from "./WaitingJobs";
 import "./queue.css";
 
 export function QueuePage() {
@@ -22,13 +22,15 @@ export function QueuePage() {
       {data?.namespaces.length === 0 && (
         <Card flush>
           <EmptyState title="Nothing is running or waiting">
-            <p>Unfinished Jobs appear here, with the share that each namespace holds.</p>
+            <p>Unfinished Jobs appear here, with what they wait for.</p>
           </EmptyState>
         </Card>
       )}
-      {!!data?.namespaces.length && <Shares namespaces={data.namespaces} />}
+      {!!data?.namespaces.length && <QueuedJobs queue={data} />}
+      {data && data.namespaces.length > (namespace ? 0 : 1) && (
+        <Shares namespaces={data.namespaces} />
+      )}
       {!!data?.devices.length && <Devices devices={data.devices} />}
-      {!!data?.namespaces.length && <WaitingJobs jobs={data.waiting} omitted={data.omittedJobs} />}
     </>
   );
 }

@@ -11,6 +11,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::api::batch::v1::CronJob;
 use piecework_api::cron::mentions_zone;
 use piecework_client::clock::{Clock as _, SystemClock};
+use piecework_jobs::build::schedule::find_command_line;
 use piecework_reconcile::cron::{Settings, resolve_run_times};
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +46,7 @@ pub(crate) struct CronJobList {
 struct CronJobRow {
     namespace: String,
     name: String,
+    command: Option<String>,
     schedule: String,
     time_zone: String,
     suspended: bool,
@@ -109,6 +111,7 @@ fn build_row(
     let mut row = CronJobRow {
         namespace: metadata.namespace.clone().unwrap_or_default(),
         name: metadata.name.clone().unwrap_or_default(),
+        command: find_command_line(cron_job),
         schedule: spec.schedule.clone(),
         time_zone: "UTC".into(),
         suspended: spec.suspend == Some(true),

@@ -16,7 +16,7 @@ mod log;
 mod namespaces;
 pub mod nodes;
 mod phases;
-mod queue;
+pub mod queue;
 mod rates;
 mod rerun_offer;
 mod result_fields;

@@ -1,6 +1,9 @@
-//! The shares, waiting Jobs and devices that `piecework queue` prints.
+//! The Jobs, shares and devices that `piecework queue` prints.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use axum::{
     Json, Router,
@@ -11,7 +14,7 @@ use piecework_batch_api::kinds::QUEUE;
 use piecework_client::untyped::append_query;
 use piecework_explain::queue::QueueView;
 use piecework_jobs::queue::read_queue;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{
     namespaces::{build_path, list_permitted},
@@ -28,6 +31,16 @@ struct QueueQuery {
     namespace: String,
 }
 
+/// GET /queue
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct Queue {
+    #[serde(flatten)]
+    view: QueueView,
+    /// By `NAMESPACE/NAME`, for the listed Jobs that run a command and that the user may read.
+    commands: BTreeMap<String, String>,
+}
+
 /// Returns the route of the page.
 pub fn routes() -> Router<Gateway> {
     Router::new().route("/queue", get(get_queue))
@@ -36,11 +49,12 @@ pub fn routes() -> Router<Gateway> {
 async fn get_queue(
     State(gateway): State<Gateway>,
     query: Result<Query<QueueQuery>, QueryRejection>,
-) -> Result<Json<QueueView>, ApiError> {
+) -> Result<Json<Queue>, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
     if gateway.mode == Mode::History {
         let notes = vec!["No server is running, so there is no queue.".into()];
-        return Ok(Json(QueueView { notes, ..QueueView::default() }));
+        let view = QueueView { notes, ..QueueView::default() };
+        return Ok(Json(Queue { view, ..Queue::default() }));
     }
     let mut warnings = Warnings::default();
     let check = |namespace| check_access(&gateway, namespace);
@@ -49,7 +63,30 @@ async fn get_queue(
 
     let mut view = QueueView::clone(&*read_cached(&gateway, namespace, MAX_WAITING_JOBS).await?);
     view.notes = [warnings.0, view.notes].concat();
-    Ok(Json(view))
+    Ok(Json(Queue { commands: find_commands(&gateway, namespace, &view).await, view }))
+}
+
+async fn find_commands(
+    gateway: &Gateway,
+    namespace: Option<&str>,
+    view: &QueueView,
+) -> BTreeMap<String, String> {
+    let running = view.running.iter().map(|job| (&job.namespace, &job.name));
+    let listed = BTreeSet::from_iter(
+        running.chain(view.waiting.iter().map(|job| (&job.namespace, &job.name))),
+    );
+    // A member of a team sees the whole queue, but only their own Jobs.
+    let client = gateway.api();
+    let list = |namespace| gateway.caches.list_jobs(&client, namespace);
+    let own = &gateway.default_namespace;
+    let jobs =
+        list_permitted(namespace.unwrap_or_default(), own, &mut Warnings::default(), list).await;
+    let rows = jobs.iter().flat_map(|(jobs, _)| jobs).map(|job| &job.row);
+    rows.filter(|row| listed.contains(&(&row.namespace, &row.run_name)))
+        .filter_map(|row| {
+            Some((format!("{}/{}", row.namespace, row.run_name), row.command.clone()?))
+        })
+        .collect()
 }
 
 /// Returns a recent view. The read continues in the background if the future is dropped.

@@ -13,7 +13,7 @@ use piecework_api::{
 };
 use piecework_batch_api::host_process;
 use piecework_client::untyped::append_query;
-use piecework_explain::JobSnapshot;
+use piecework_explain::{ContainerConcern, JobSnapshot};
 use piecework_jobs::{
     access::job_spec, build::describe_command, fields::format_selector, requests,
 };
@@ -31,6 +31,8 @@ pub(super) struct Workload {
     programs: Vec<Program>,
     requests: Resources,
     devices: BTreeSet<String>,
+    /// The names of the service Pods that a manifest runs beside the Job.
+    services: BTreeSet<String>,
 }
 
 /// A main container. A host process has no image, and an empty command means the image's own.
@@ -69,7 +71,15 @@ impl Workload {
         }
         // Unlike the template, a Pod has the default requests of its namespace.
         let requests = Demand::from_pod(snapshot.pods.first().unwrap_or(&template)).requests;
-        Self { programs: programs.collect(), requests: Resources::from_amounts(&requests), devices }
+        let services = (snapshot.containers.iter())
+            .filter(|excerpt| excerpt.concern != ContainerConcern::Initializing)
+            .map(|excerpt| excerpt.attempt.pod.clone());
+        Self {
+            programs: programs.collect(),
+            requests: Resources::from_amounts(&requests),
+            devices,
+            services: services.collect(),
+        }
     }
 }
 

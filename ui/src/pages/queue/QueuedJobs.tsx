@@ -1,0 +1,76 @@
+import type { Queue, RunningJob, WaitingJob } from "../../api/types";
+import { Card, RelativeTime, StateBadge } from "../../components";
+import { formatCount } from "../../format";
+import { jobUrl } from "../../router";
+import { ObjectLink } from "./ObjectLink";
+
+type QueuedJob = Omit<RunningJob, "deadline"> & Partial<WaitingJob>;
+
+const formatKey = ({ namespace, name }: QueuedJob) => `${namespace}/${name}`;
+
+/** Running Jobs come first. A Job that also waits for more Pods has one row. */
+export function QueuedJobs({ queue }: { queue: Queue }) {
+  const all: QueuedJob[] = [...queue.running, ...queue.waiting];
+  const jobs = [...new Map(all.map((job) => [formatKey(job), job]))];
+  const hasOwners = new Set(queue.waiting.map((job) => job.owner)).size > 1;
+  const omitted = queue.omittedJobs + queue.omittedRunningJobs;
+  const limit = omitted > 0 && (
+    <span class="small muted">
+      Showing {formatCount(jobs.length)} of {formatCount(jobs.length + omitted)}, with the oldest
+      that wait for each namespace and reason
+    </span>
+  );
+  return (
+    <Card title="Jobs" actions={limit} flush>
+      {jobs.length === 0 ? (
+        <p class="card-body muted">No Jobs are running or waiting.</p>
+      ) : (
+        <table class="queue-table">
+          <thead>
+            <tr>
+              <th>Name</th>
+              <th class="queue-wide">State</th>
+              <th class="numeric">Running Pods</th>
+              <th class="numeric">Waiting Pods</th>
+              <th class="numeric">Created</th>
+            </tr>
+          </thead>
+          <tbody>
+            {jobs.map(([key, job]) => (
+              <Row key={key} job={job} command={queue.commands[key]} showOwner={hasOwners} />
+            ))}
+          </tbody>
+        </table>
+      )}
+    </Card>
+  );
+}
+
+function Row(props: { job: QueuedJob; command?: string; showOwner: boolean }) {
+  const { job, command, showOwner } = props;
+  return (
+    <tr>
+      <td>
+        <ObjectLink namespace={job.namespace} href={jobUrl(job.namespace, job.name)}>
+          {job.name}
+        </ObjectLink>
+        {command && <code class="small queue-command">{command}</code>}
+        <div class="small muted">
+          {job.namespace}
+          {showOwner && job.owner && job.owner !== job.namespace && ` · ${job.owner}`}
+        </div>
+      </td>
+      <td class="queue-wide">
+        <StateBadge state={job.runningPods > 0 ? "Running" : "Waiting"} />
+        {job.message && <div class="small">Waits for {job.message}</div>}
+      </td>
+      <td class="numeric" data-label="Running Pods">
+        {formatCount(job.runningPods)}
+      </td>
+      <td class="numeric" data-label="Waiting Pods">
+        {formatCount(job.waitingPods ?? 0)}
+      </td>
+      <td class="numeric muted">{job.created && <RelativeTime time={job.created} />}</td>
+    </tr>
+  );
+}
