@@ -29,6 +29,7 @@ mod schedules;
 mod shutdown;
 mod sources;
 mod steering;
+mod terminal;
 mod transfer_faults;
 mod usage;
 mod without_containers;
