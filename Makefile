@@ -102,10 +102,16 @@ test-ui: ## Check the dashboard's sources and bundle, and test it in Chromium
 	$(BUILD_DEBUG)
 	scripts/ui test
 
-screenshots: ui ## Regenerate the screenshots in docs/images
+screenshots: ui terminal-picture ## Regenerate the screenshots in docs/images
 	@scripts/setup build run browser
 	$(BUILD_DEBUG)
 	scripts/ui screenshots
+
+.PHONY: terminal-picture
+terminal-picture: ## Record the README's terminal session in docs/images/terminal.svg
+	@scripts/setup build run picture
+	$(BUILD_DEBUG)
+	scripts/terminal-picture target/debug/piecework
 
 test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test-all` runs 6)
 	@scripts/setup build run test test-all
