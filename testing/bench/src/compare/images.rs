@@ -134,8 +134,9 @@ impl LargeImage {
         read_stdout(build_command().args(["images", "pull", "--plain-http", &self.reference]))
             .await?;
         let id = format!("piecework-bench-{}", std::process::id());
-        time_hello(build_command().args(["run", "--rm", &self.reference, &id, "echo", "hello"]))
-            .await?;
+        // ctr can exit before it has copied the output, so only its exit code is checked.
+        let run = ["run", "--rm", &self.reference, &id, "echo", "hello"];
+        read_stdout(build_command().args(run).stdin(Stdio::null())).await?;
         Ok(start.elapsed().as_secs_f64())
     }
 
