@@ -120,6 +120,8 @@ pub fn format_command(flag: &str, data_dir: &Path) -> String {
     if default == data_dir.canonicalize().ok() {
         return format!("`piecework server {flag}`");
     }
+    // The command may be run later, from another directory.
+    let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let directory = piecework_explain::text::quote(&data_dir.to_string_lossy());
     format!("`piecework server {flag} --data-dir {directory}`")
 }

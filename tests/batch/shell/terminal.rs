@@ -40,9 +40,15 @@ impl Variant for Destination {
 
 /// Returns what is on the screen after `command`, with `<COLOUR>...</>` around styled text.
 fn run_in_terminal(shell: &Shell, command: &str) -> String {
+    run_with_keys(shell, command, "true")
+}
+
+/// Like [`run_in_terminal`], and types what the script `keys` prints.
+fn run_with_keys(shell: &Shell, command: &str, keys: &str) -> String {
     let script = format!("stty rows {ROWS} cols {COLUMNS}; {command}");
+    let session = format!("{{ {keys}; }} | TERM=xterm SHELL=/bin/bash script -qc \"$0\" /dev/null");
     let mut terminal = shell.enter(shell.account);
-    terminal.args(["env", "TERM=xterm", "SHELL=/bin/bash", "script", "-qc", &script, "/dev/null"]);
+    terminal.args(["bash", "-c", &session, &script]);
     let mut parser = vt100::Parser::new(ROWS, COLUMNS, 0);
     parser.process(&terminal.output().unwrap().stdout);
     let screen = parser.screen();
@@ -112,6 +118,16 @@ fn output_matches_its_snapshot(destination: Destination) {
 }
 
 #[host_test(Root)]
+fn ctrl_c_leaves_no_progress_bar_behind() {
+    let command = "piecework run --host --array 1-2 -j 1 --shell -- 'touch up; sleep infinity'";
+    let keys = r"timeout 60 sh -c 'until [ -e up ]; do sleep 0.1; done'; printf '\003'";
+    let screen = run_with_keys(&Shell::new(Account::Rootless), command, keys);
+    assert!(screen.contains("(press Ctrl-C again to force)\n"), "{screen}");
+    // The spinner and the bar are the only other characters.
+    assert!(screen.is_ascii(), "{screen}");
+}
+
+#[host_test(Root)]
 fn suggested_commands_work_as_printed() {
     Shell::new(Account::Rootless).check(include_str!("terminal/suggestions.bash"));
 }
@@ -127,7 +143,7 @@ fn a_warning_about_every_container_is_printed_once_without_internal_names() {
             {name: a, image: busybox, command: ['true'], resources: {limits: {memory: 99Mi}}}]}}}}
 END
         exits 0 piecework run job.yaml
-        grep -c '^warning: the memory limit .*user@.service$' err | equals 1
+        grep -c '^warning: the memory limit .*change that$' err | equals 1
         exits 1 grep WARN <<< "$(cat err)"
         exits 0 piecework run -v job.yaml
         grep 'WARN.*the memory limit .*container=' err

@@ -108,7 +108,8 @@ fn describe_shares(snapshot: &JobSnapshot, own: &str) -> Option<String> {
     let names = [own].into_iter().chain(others.iter().map(|usage| usage.name.as_str()));
     let entries = Vec::from_iter(names.map(describe));
     Some(format!(
-        "Namespace shares: {}. Recent usage counts too; see `piecework usage`.",
-        format_list(&entries, entries.len() as u64)
+        "Namespace shares: {}. Recent usage counts too; see `{}`.",
+        format_list(&entries, entries.len() as u64),
+        snapshot.format_command(&["usage"])
     ))
 }

@@ -14,6 +14,8 @@ use piecework_codec::Codec;
 use piecework_reconcile::job::conditions::is_finished;
 use serde_json::{Value, json};
 
+use crate::suggestion::suggest_for;
+
 /// Returns the name in a `CRONJOB` argument: `NAME` or `cronjob/NAME`.
 ///
 /// # Errors
@@ -51,8 +53,9 @@ pub async fn get_cron_job(
 pub async fn patch_job_spec(client: &ApiClient, job: &Job, spec: Value) -> Result<(), Failure> {
     if is_finished(job) {
         let name = Continuation::from_job(job).name;
+        let rerun = suggest_for(client, job, &["rerun", &name]);
         return Err(Failure::usage(format!(
-            "job/{name} has already finished; `piecework rerun` runs it again"
+            "job/{name} has already finished; `{rerun}` runs it again"
         )));
     }
     patch_job(client, job, json!({"spec": spec})).await

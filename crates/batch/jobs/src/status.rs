@@ -151,6 +151,8 @@ pub fn describe_startup_problems(pod: &Pod, subject: &str) -> Vec<(ProblemKey, S
         && scheduled.reason.as_deref() == Some("Unschedulable")
     {
         let message = scheduled.message.as_deref().unwrap_or("no node has enough capacity");
+        // The rest says why no other Pod makes way, which is the usual case.
+        let message = message.split(" preemption: ").next().unwrap_or(message);
         // Counts of nodes and generated names do not make a new reason.
         let unquoted = message.split('"').step_by(2).flat_map(str::chars);
         problems.push((

@@ -20,10 +20,11 @@ use piecework_batch_api::{
 use piecework_client::{
     path::cluster_path,
     untyped::{
-        ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
+        ApiClient, Failure, Reporter, append_query, discovery::Resources, format_help,
+        object::SelectedObject,
     },
 };
-use piecework_explain::text::count;
+use piecework_explain::text::{count, quote};
 use piecework_jobs::{
     access::set_annotation,
     authorship::find_other_user,
@@ -469,8 +470,17 @@ impl<'a> Submission<'a> {
         if let Some(base) = self.base.as_ref().filter(|base| exists && base.newest.is_some()) {
             return base.describe_conflict(self.client, namespace).into();
         }
+        let lacks_namespace = matches!(&failure, Failure::Status(status) if status["details"]["kind"] == "namespaces")
+            && failure.is_not_found();
         let mut error = RunError::from(failure);
-        if exists {
+        if lacks_namespace {
+            let manifest =
+                format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace:?}}}}}");
+            let apply =
+                suggest(self.client, self.client.default_namespace(), &["apply", "-f", "-"]);
+            let help = format_help(format!("to create it: echo {} | {apply}", quote(&manifest)));
+            error.message += &format!("\n{help}");
+        } else if exists {
             let name = job["metadata"]["name"].as_str().unwrap_or("NAME");
             // Deleting a Job that is running would end its work. One of this input is rolled back.
             if let Ok(other) = get_job(self.client, namespace, name).await

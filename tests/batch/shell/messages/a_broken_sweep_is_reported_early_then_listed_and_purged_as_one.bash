@@ -1,7 +1,7 @@
 echo '[ -e fixed ] && exit; [ $1 = slow ] || exit 7; touch up; exec sleep 999' > work
 piecework run --name fit --host --each x=a,b,c,d,e,slow -j1 --batch off \
     -- sh work {x} 2> notes &
-eventually "[ -e up ] && grep 'first 5 items all failed with exit code 7' notes"
+eventually "[ -e up ] && grep 'first 5 items to finish have failed with exit code 7' notes"
 kill $!
 exits 130 wait $!
 grep -A1 'stopped 1 running item' notes | grep x=slow

@@ -25,8 +25,8 @@ eval "$(suggested rerun) --dry-run" | grep -i 'timeout.*: .\?2s\|deadlineSeconds
 exits 1 pw run --name c --host --run-deadline 1s -- sleep infinity
 eval "$(suggested rerun) --dry-run" | grep 'run-deadline: .\?2s'
 
-echo '{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "lab"}}' |
-  piecework apply "${there[@]:0:2}" -f -
+exits 2 pw submit --host -- true
+eval "$(grep -oP 'to create it: \K.*' err)"
 pw submit --name d --host --cpus 0 --shell -- 'until [ -e go ]; do sleep 0.1; done'
 pw submit --name e --host --cpus 0 --after d -- true
 eventually "piecework why ${there[*]@Q} e | grep 'piecework why d'"

@@ -14,7 +14,7 @@ const CUT_COLUMNS: [&str; 5] = ["COMMAND", "DIRECTORY", "HELD BY", "INPUT", "WAI
 /// What is left of such a column, however wide the others are.
 const MIN_CUT_WIDTH: usize = 12;
 /// The columns that are left out, in this order, if cutting is not enough.
-const OPTIONAL_COLUMNS: [&str; 3] = ["STARTED", "NODE", "PODS"];
+const OPTIONAL_COLUMNS: [&str; 5] = ["STARTED", "NODE", "PODS", "OWNER", "DURATION"];
 
 /// What the destination of a table can show. The default is a pipe, which gets every cell whole.
 #[derive(Debug, Clone, Copy, Default)]

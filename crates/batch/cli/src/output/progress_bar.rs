@@ -1,18 +1,67 @@
 //! The progress bar of a run.
 
-use std::{fmt, time::Duration};
+use std::{fmt, io, time::Duration};
 
-use indicatif::{ProgressBar, ProgressState, ProgressStyle, WeakProgressBar};
+use console::Term;
+use indicatif::{
+    ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle, TermLike, WeakProgressBar,
+};
 use parking_lot::Mutex;
 use piecework_api::duration::format_human;
 use piecework_jobs::{collect::Downloader, status::ItemCounts};
 
 /// The redraw interval.
 pub const TICK: Duration = Duration::from_millis(120);
+const MAX_DRAWS_PER_SECOND: u8 = 20;
+/// The width of `^C`, and one more column for the cursor.
+const ECHO_COLUMNS: u16 = 3;
 const SPINNER_TEMPLATE: &str = "{spinner:.cyan} {elapsed} {wide_msg}";
 const BAR_TEMPLATE: &str = "{spinner:.cyan} {bar:20.green/dim} {pos}/{len} {details}";
 /// The columns of [`BAR_TEMPLATE`] without its numbers and message.
 const BAR_COLUMNS: usize = 25;
+
+/// A terminal without its last columns. indicatif fills the line, so the echo of Ctrl-C would
+/// otherwise move the cursor to the next one, and the bar could no longer be erased.
+#[derive(Debug)]
+struct NarrowScreen(Term);
+
+impl TermLike for NarrowScreen {
+    fn width(&self) -> u16 {
+        self.0.size().1.saturating_sub(ECHO_COLUMNS).max(1)
+    }
+
+    fn move_cursor_up(&self, lines: usize) -> io::Result<()> {
+        self.0.move_cursor_up(lines)
+    }
+
+    fn move_cursor_down(&self, lines: usize) -> io::Result<()> {
+        self.0.move_cursor_down(lines)
+    }
+
+    fn move_cursor_right(&self, columns: usize) -> io::Result<()> {
+        self.0.move_cursor_right(columns)
+    }
+
+    fn move_cursor_left(&self, columns: usize) -> io::Result<()> {
+        self.0.move_cursor_left(columns)
+    }
+
+    fn write_line(&self, line: &str) -> io::Result<()> {
+        self.0.write_line(line)
+    }
+
+    fn write_str(&self, text: &str) -> io::Result<()> {
+        self.0.write_str(text)
+    }
+
+    fn clear_line(&self) -> io::Result<()> {
+        self.0.clear_line()
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
 
 /// The bar that is on the screen. A process shows one at a time.
 static CURRENT: Mutex<Option<WeakProgressBar>> = Mutex::new(None);
@@ -29,6 +78,10 @@ pub fn suspend<T>(write: impl FnOnce() -> T) -> T {
 /// Creates a spinner, which [`show_counts`] turns into a bar.
 pub fn create() -> ProgressBar {
     let bar = ProgressBar::new_spinner();
+    if !bar.is_hidden() {
+        let screen = Box::new(NarrowScreen(Term::buffered_stderr()));
+        bar.set_draw_target(ProgressDrawTarget::term_like_with_hz(screen, MAX_DRAWS_PER_SECOND));
+    }
     *CURRENT.lock() = Some(bar.downgrade());
     show_text(&bar, String::new());
     bar.enable_steady_tick(TICK);
@@ -47,7 +100,7 @@ pub fn show_counts(bar: &ProgressBar, counts: ItemCounts) {
     bar.set_position(counts.succeeded + counts.failed);
     // Runs on every redraw, so that the rate falls while no item finishes.
     let write_details = move |state: &ProgressState, out: &mut dyn fmt::Write| {
-        let (_, columns) = console::Term::stderr().size();
+        let columns = NarrowScreen(Term::stderr()).width();
         let used = BAR_COLUMNS + 2 * counts.total.to_string().len();
         let columns = usize::from(columns).saturating_sub(used);
         let _ = out.write_str(&format_details(counts, state.elapsed(), columns));

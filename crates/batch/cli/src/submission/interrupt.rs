@@ -46,8 +46,8 @@ pub async fn stop(
         let parts = if are_commands { "items" } else { "Pods" };
         if signal.is_some() {
             progress.inform(&format!(
-                "interrupted: stopping the Job; waiting up to {grace_period}s for its {parts} to \
-                 exit (press Ctrl-C again to force)"
+                "stopping the Job; its {parts} have {grace_period}s to exit (press Ctrl-C again to \
+                 force)"
             ));
         }
         // Bound the wait, in case of a third-party finalizer or an unresponsive server.

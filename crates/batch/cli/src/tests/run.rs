@@ -417,7 +417,7 @@ async fn rejected_manifest_exits_with_2_and_rolls_back() {
     harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
     let output = run(&harness, harness.write_pi_manifest(), pending()).await;
     assert!(
-        output.code == 2 && output.err.contains("already exists; delete it first"),
+        output.code == 2 && output.err.contains("job/pi has not finished; wait with"),
         "{output:?}"
     );
     assert_eq!(

@@ -4,7 +4,7 @@ mod tables;
 
 use clap::Args;
 use piecework_client::untyped::Failure;
-use piecework_jobs::queue::read_queue;
+use piecework_jobs::{queue::read_queue, suggestion::suggest};
 use piecework_manifests::json::format_pretty;
 use serde_json::json;
 
@@ -61,6 +61,7 @@ pub async fn queue(context: &Context, options: QueueOptions) -> Result<(), Failu
             jobs: jobs.into_iter().zip(sweeps).collect(),
             own_namespace: source.client.default_namespace(),
             is_filtered: options.namespace.is_some(),
+            usage_command: suggest(&source.client, source.client.default_namespace(), &["usage"]),
             now: context.clock.now(),
         };
         context.terminal.write_result(&tables::format_queue(

@@ -51,6 +51,8 @@ pub struct JobTable<'a> {
     pub own_namespace: &'a str,
     /// Set if the view leaves out other namespaces.
     pub is_filtered: bool,
+    /// The `usage` command for the same server.
+    pub usage_command: String,
     pub now: Timestamp,
 }
 
@@ -111,7 +113,7 @@ pub fn format_queue(view: &QueueView, table: &JobTable<'_>, layout: Layout) -> S
         text += &format!("\n{}", layout.format_table(rows));
     }
     if is_shared && !view.waiting.is_empty() {
-        text += "\nFair share also counts recent usage; see `piecework usage`.\n";
+        text += &format!("\nFair share also counts recent usage; see `{}`.\n", table.usage_command);
     }
     text
 }

@@ -32,7 +32,7 @@ impl EarlyFailures {
         }
         self.is_decided = true;
         Some(format!(
-            "the first {count} items all failed with exit code {code}; press Ctrl-C to stop, or \
+            "the first {count} items to finish have failed with exit code {code}; press Ctrl-C to stop, or \
              use --max-fails N"
         ))
     }
@@ -67,7 +67,9 @@ mod tests {
         };
         let notices = list_notices(1, 20);
         assert_eq!(notices.len(), 1);
-        assert!(notices[0].starts_with("the first 5 items all failed with exit code 1;"));
+        assert!(
+            notices[0].starts_with("the first 5 items to finish have failed with exit code 1;")
+        );
         for (first_code, total) in [(1, 5), (0, 20), (2, 20)] {
             assert!(list_notices(first_code, total).is_empty());
         }

@@ -280,8 +280,7 @@ impl RuntimeState {
             if limit > Some(0) && !spec.is_command {
                 tracing::warn!(
                     container = spec.id,
-                    "the {controller} limit {effect}: run as root, or as a user service \
-                     with the controller listed in Delegate= of user@.service"
+                    "the {controller} limit {effect}; `piecework doctor` shows how to change that"
                 );
             }
         }
