@@ -8,7 +8,8 @@ test("lists Jobs with their state and progress @smoke", async ({ page, open }) =
   await open("/");
   await expect(row(page, "sweep")).toContainText(/Failed.*4 failed/);
   await expect(row(page, "train")).toContainText(/Running.*5 \/ 12 · 2 active/);
-  await expect(row(page, "render")).toContainText(/admin.*Waiting.*Waits for 2000 cpu/);
+  await expect(row(page, "render")).toContainText(/Waiting.*Waits for 2000 cpu/);
+  await expect(page.getByRole("columnheader", { name: "Owner" })).toHaveCount(0);
   await expect(row(page, "evaluate")).toContainText("Waits for dependency: train");
   await expect(row(page, "prepare")).toContainText(/Complete.*4 \/ 4/);
   await expect(row(page, "migrate")).toContainText(/archived.*Complete/);

@@ -51,7 +51,10 @@ impl Queue {
         let last = format!("waiting-{}", self.length - 1);
         let why = self.time_command(testbed, &["why", &last], "is waiting").await?;
         // `queue` lists 20 of them.
-        let rest = format!("and {} more Jobs", self.length - 20);
+        let rest = match self.length.saturating_sub(20) {
+            0 => last.clone(),
+            omitted => format!("and {omitted} more Job"),
+        };
         let queue = self.time_command(testbed, &["queue"], &rest).await?;
         let history = self.time_command(testbed, &["history"], "waiting-").await?;
         let dashboard = self.time_dashboard(testbed).await?;
