@@ -134,7 +134,7 @@ impl LargeImage {
         read_stdout(build_command().args(["images", "pull", "--plain-http", &self.reference]))
             .await?;
         let id = format!("piecework-bench-{}", std::process::id());
-        // ctr can exit before it has copied the output, so only its exit code is checked.
+        // ctr sometimes prints nothing for a short command, so only its exit code is checked.
         let run = ["run", "--rm", &self.reference, &id, "echo", "hello"];
         read_stdout(build_command().args(run).stdin(Stdio::null())).await?;
         Ok(start.elapsed().as_secs_f64())
