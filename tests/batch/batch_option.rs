@@ -103,7 +103,7 @@ fn logs_show_only_the_selected_item_while_it_runs() {
     follower.stdout.as_mut().unwrap().read_exact(&mut start).unwrap();
     assert_eq!(&start, b"a1\nb1\n");
     assert_eq!(workspace.expect(0, "logs job/a --index 1 --tail 1").0, "b1\n");
-    assert_eq!(workspace.expect(0, "logs job/a --all").0, "a0\nb0\nc0a1\nb1\n");
+    assert_eq!(workspace.expect(0, "logs job/a --all").0, "a0\nb0\nc0\na1\nb1\n");
     workspace.write("go", "");
     let rest = follower.wait_with_output().unwrap();
     assert_eq!((rest.status.code(), rest.stdout), (Some(0), b"c1".to_vec()));

@@ -72,8 +72,8 @@ fn reads_attempts_with_and_without_history() {
 
 fn check_selection(cli: &Kubectl) {
     for (flags, expected) in [
-        ("--all", "a0\nb0a1\nb1a2\nb2"),
-        ("--all -f --tail=1", "b0b1b2"),
+        ("--all", "a0\nb0\na1\nb1\na2\nb2"),
+        ("--all -f --tail=1", "b0\nb1\nb2"),
         ("--all --since-time=2999-01-01T00:00:00Z", ""),
         ("--index=2 --limit-bytes=4", "a2\nb"),
         ("--failed", "a1\nb1"),

@@ -115,20 +115,6 @@ impl Ledger {
         Ok(found)
     }
 
-    /// Ends the unfinished last line of each interrupted attempt in the output of `logs`, which
-    /// concatenates attempts byte for byte.
-    pub fn separate_attempts(&self, output: &str) -> Result<String> {
-        let prefixes = Vec::from_iter(self.read()?.started.iter().map(Execution::prefix));
-        let separate = |line: &str| {
-            let head = &line[..line.rfind(' ').map_or(0, |space| space + 1)];
-            match prefixes.iter().find_map(|prefix| head.strip_suffix(prefix.as_str())) {
-                Some(cut) if !cut.is_empty() => format!("{cut}\n{}", &line[cut.len()..]),
-                _ => line.to_owned(),
-            }
-        };
-        Ok(output.split_inclusive('\n').map(separate).collect())
-    }
-
     /// Parses the mixed lines of all attempts, and returns the finished executions whose every line
     /// appears exactly once.
     pub fn parse_interleaved(&self, output: &str) -> Result<Vec<Execution>> {

@@ -131,7 +131,7 @@ impl Round<'_> {
         }
         if let Some(follower) = follower {
             self.begin("waiting for logs -f to exit")?;
-            self.check_follower(follower.finish().await?)?;
+            self.check_follower(&follower.finish().await?);
         }
         Ok(())
     }
@@ -321,17 +321,15 @@ impl Round<'_> {
         Ok(())
     }
 
-    fn check_follower(&mut self, mut logs: Delivery) -> Result<()> {
+    fn check_follower(&mut self, logs: &Delivery) {
         if logs.status.success() {
-            logs.stdout = self.ledger.separate_attempts(&logs.stdout)?;
-            let found = self.parse_output(&logs, Mode::LineBuffer, &(0..self.plan.items).collect());
+            let found = self.parse_output(logs, Mode::LineBuffer, &(0..self.plan.items).collect());
             let checked = found.map(|found| self.followed = Some(found));
             self.findings.check(Violation::FalseSuccess, checked.context(logs.name.clone()));
         } else {
             let may_be_gone = self.plan.retention == Retention::Overflow;
             self.findings.check(Violation::CommandFailed, logs.expect_code(i32::from(may_be_gone)));
         }
-        Ok(())
     }
 
     /// Checks that the executions that `logs -f` has printed include the successful ones. Only the

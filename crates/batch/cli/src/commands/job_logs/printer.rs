@@ -21,7 +21,7 @@ use crate::{options::LogsOptions, terminal::Terminal};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Style {
-    /// Outputs are concatenated byte for byte.
+    /// Nothing is added, except that each attempt starts on a new line.
     Plain,
     Headers,
     Prefixes,
@@ -200,16 +200,17 @@ impl AttemptWriter<'_> {
     }
 
     fn append_line(&self, text: &mut Vec<u8>, line: &[u8], last: &mut LastLine) {
-        if let Some(label) = &self.label {
-            let has_switched = last.writer != Some(self.number);
-            if has_switched && last.is_open {
-                text.push(b'\n');
-            }
-            if has_switched || (self.printer.style == Style::Prefixes && !last.is_open) {
-                text.extend_from_slice(label.as_bytes());
-            }
-            *last = LastLine { writer: Some(self.number), is_open: !line.ends_with(b"\n") };
+        let style = self.printer.style;
+        let has_switched = last.writer != Some(self.number);
+        if has_switched && last.is_open && style != Style::Json {
+            text.push(b'\n');
         }
+        if let Some(label) = &self.label
+            && (has_switched || (style == Style::Prefixes && !last.is_open))
+        {
+            text.extend_from_slice(label.as_bytes());
+        }
+        *last = LastLine { writer: Some(self.number), is_open: !line.ends_with(b"\n") };
         text.extend_from_slice(line);
     }
 }
