@@ -61,6 +61,15 @@ impl Client {
         Ok(())
     }
 
+    /// Waits until the command has reported its Job, or has exited.
+    pub async fn wait_for_submission(&mut self) -> Result<()> {
+        let stderr = self.stdout.with_extension("err");
+        while !read_lossy(&stderr)?.contains(" created") && self.child.try_wait()?.is_none() {
+            sleep(POLL_PERIOD).await;
+        }
+        Ok(())
+    }
+
     pub async fn finish(mut self) -> Result<Delivery> {
         let status = self.child.wait().await?;
         self.reader.await??;

@@ -99,8 +99,11 @@ impl Round<'_> {
             self.gate.lock()?;
         }
         let mut client = self.start_sweep()?;
-        if plan.entry == Entry::Submit {
-            client.child.wait().await?;
+        // A command may fail if it loses its server while it submits, so the faults have to wait.
+        match plan.entry {
+            Entry::Submit => drop(client.child.wait().await?),
+            Entry::Attach => client.wait_for_submission().await?,
+            Entry::Run => {}
         }
         let follower = if plan.follows_logs { self.follow_logs(&mut client).await? } else { None };
         for (position, step) in plan.steps.iter().enumerate() {
