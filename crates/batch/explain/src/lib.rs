@@ -71,12 +71,13 @@ pub use webhook::WebhookSource;
 
 /// Explains the state of a Job.
 pub fn explain(snapshot: &JobSnapshot) -> Explanation {
+    let state = determine_state(snapshot);
     let mut explanation = Explanation {
         name: snapshot.name(),
         is_command: snapshot.is_from_options(),
         namespace: snapshot.job.metadata.namespace.clone().unwrap_or_default(),
-        state: determine_state(snapshot),
-        summary: outcome::summarize(snapshot),
+        state,
+        summary: outcome::summarize(snapshot, state),
         causes: Vec::new(),
         failures: Vec::new(),
         next_retry: None,

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Formats the sweep's counters, and the duration of its newest run.
-pub fn summarize(snapshot: &JobSnapshot) -> String {
+pub fn summarize(snapshot: &JobSnapshot, state: JobState) -> String {
     let status = snapshot.job.status.clone().unwrap_or_default();
     let SweepStatus { items, succeeded, failed, .. } =
         SweepStatus::from_job(&snapshot.job, JobOutcome::Active);
@@ -52,7 +52,11 @@ pub fn summarize(snapshot: &JobSnapshot) -> String {
     if cancelled > 0 {
         parts.push(format!("{cancelled} cancelled"));
     }
-    if let Some(active @ 1..) = status.active.filter(|_| !snapshot.is_archived) {
+    // Kubernetes also counts Pods as active that have not started.
+    if let Some(active @ 1..) = status.active
+        && !snapshot.is_archived
+        && state != JobState::Waiting
+    {
         parts.push(format!("{active} active"));
     }
     let failed_at =

@@ -142,7 +142,9 @@ fn find_container_blocker(pod: &Pod, status: &ContainerStatus) -> Option<Blocker
     };
     let message = format!("{reason}: {}", waiting.message.as_deref().unwrap_or_default());
     if reason.contains("Image") {
-        return Some(Blocker::new(Cause::Image, format!("{field}.image"), message));
+        // During the back-off, the message repeats the image before it quotes the last error.
+        let cause = &message[message.find("ErrImagePull").unwrap_or(0)..];
+        return Some(Blocker::new(Cause::Image, format!("{field}.image"), cause));
     }
     reason
         .starts_with("CreateContainer")
@@ -171,6 +173,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_failed_pull_reads_the_same_during_its_back_off() {
+        for (reason, message) in [
+            ("ErrImagePull", "refused"),
+            ("ImagePullBackOff", "Back-off pulling image \"a\": ErrImagePull: refused"),
+        ] {
+            let state = json!({"waiting": {"reason": reason, "message": message}});
+            let pod = json!({
+                "spec": {"nodeName": "node", "containers": [{"name": "a"}]},
+                "status": {"containerStatuses": [{"name": "a", "state": state}]},
+            });
+            let blocker = find_pod_blocker(&serde_json::from_value(pod).unwrap()).unwrap();
+            assert_eq!(blocker.message, "ErrImagePull: refused");
+        }
+    }
 
     #[test]
     fn a_sidecar_blocks_only_if_it_holds_up_the_pod_forever() {

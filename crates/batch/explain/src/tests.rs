@@ -446,6 +446,15 @@ fn names_a_webhook_that_keeps_pods_from_being_counted() {
 }
 
 #[test]
+fn counts_active_pods_only_once_one_runs() {
+    let input = |pod| json!({"pods": [pod], "status": {"startTime": EARLIER, "active": 1}});
+    check(&[
+        (input(waiting("ContainerCreating", "")), "!1 active"),
+        (input(pod("Running", json!({"running": {}}))), "1 active"),
+    ]);
+}
+
+#[test]
 fn names_a_webhook_until_the_status_has_caught_up() {
     let event = warning("j", "FailedUpdateStatus", "failed calling webhook \"a.b.c\": timeout");
     let running = pod("Running", json!({"running": {}}));
