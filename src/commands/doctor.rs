@@ -28,10 +28,12 @@ pub async fn execute(options: DoctorOptions) -> anyhow::Result<ExitCode> {
         facts = HostFacts::gather(data_dir).boxed_local() => facts?,
     };
     let report = checks::evaluate(&facts);
-    let text = match options.output {
-        ReportFormat::Text => report.to_string(),
-        ReportFormat::Json => serde_json::to_string_pretty(&report)? + "\n",
+    let terminal = Terminal::standard();
+    let text = match (options.output, terminal.layout.width) {
+        (ReportFormat::Text, Some(width)) => format!("{report:width$}"),
+        (ReportFormat::Text, None) => report.to_string(),
+        (ReportFormat::Json, _) => serde_json::to_string_pretty(&report)? + "\n",
     };
-    Terminal::standard().write_result(&text)?;
+    terminal.write_result(&text)?;
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

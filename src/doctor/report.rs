@@ -65,13 +65,20 @@ pub struct Report {
     pub checks: Vec<CheckResult>,
 }
 
+/// A width, as in `{report:80}`, wraps the messages. Commands stay whole, so that they can be copied.
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = self.checks.iter().map(|check| check.name.len()).max().unwrap_or(0);
+        let indent = " ".repeat("warning".len() + width + 4);
+        let columns = out.width().unwrap_or(usize::MAX).saturating_sub(indent.len());
+        let room = textwrap::Options::new(columns)
+            .break_words(false)
+            .word_splitter(textwrap::WordSplitter::NoHyphenation);
         for CheckResult { name, finding } in &self.checks {
             let label = format!("{:?}", finding.status).to_lowercase();
             let color = find_state_style(&label).unwrap_or_default();
-            writeln!(out, "{:7}  {name:width$}  {}", color.apply_to(label), finding.message)?;
+            let message = textwrap::wrap(&finding.message, &room).join(&format!("\n{indent}"));
+            writeln!(out, "{:7}  {name:width$}  {message}", color.apply_to(label))?;
         }
         for check in self.checks.iter().filter(|check| !check.finding.fix.is_empty()) {
             writeln!(out, "\nTo fix {}:", HEADER.apply_to(check.name))?;

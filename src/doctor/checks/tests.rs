@@ -156,3 +156,13 @@ fn reports_a_failed_container_unless_another_failure_explains_it() {
         });
     }
 }
+
+#[test]
+fn wraps_messages_but_not_commands() {
+    let report = evaluate_changed(|facts| facts.cgroups = build_cgroups(true, &["cpu", "memory"]));
+    let text = format!("{report:60}");
+    let (table, fixes) = text.split_once("\n\n").unwrap();
+    assert!(table.lines().count() > report.checks.len(), "{table}");
+    assert!(table.lines().all(|line| console::measure_text_width(line) <= 60), "{table}");
+    assert!(report.to_string().ends_with(fixes), "{fixes}");
+}
