@@ -16,7 +16,8 @@ exits 2 piecework submit --name again --after again --host -- true
 piecework get job/again -o 'jsonpath={.metadata.uid}' | equals "$first"
 
 exits 0 piecework submit --name again --host -- echo second
-grep "$first" err
+grep 'only in the history; see `piecework history -o wide' err
+piecework history -o wide | grep "$first"
 piecework wait again
 piecework results again | equals second
 piecework results "$first" | equals first

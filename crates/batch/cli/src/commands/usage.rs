@@ -28,6 +28,7 @@ const COLUMNS: [(&str, &str); 5] = [
     ("MEM-USED", "memory_gib_hours_used"),
     ("GPU-HELD", "gpu_hours_requested"),
 ];
+const TIME_FORMAT: &str = "%F %R UTC";
 const LEGEND: &str = "\
 HELD is what Pods have requested, including those that still run.
 USED covers the finished attempts of Jobs: CPU time, and peak memory times
@@ -63,12 +64,12 @@ pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failu
     let now = context.clock.now();
     let since = options.since.resolve(now);
     let until = options.until.map(|until| until.resolve(now));
-    let mut period = format!("since {since:.0}");
+    let mut period = format!("since {}", since.strftime(TIME_FORMAT));
     if let Some(until) = until {
         if until <= since {
             return Err(Failure::usage(format!("--until must be after --since, {since:.0}")));
         }
-        period += &format!(" and before {until:.0}");
+        period += &format!(" and before {}", until.strftime(TIME_FORMAT));
     }
     let is_selected = |name: &String| options.namespace.as_ref().is_none_or(|only| only == name);
     let mut totals = BTreeMap::<(String, String), UsageRow>::new();

@@ -15,6 +15,7 @@ use crate::{
     fields::is_command_job,
     history::HistoryClient,
     requests::{delete_job, get_job, list_typed},
+    suggestion::suggest_for,
     sweep::Sweep,
 };
 
@@ -52,8 +53,8 @@ pub async fn release(client: &ApiClient, earlier: &Job) -> Result<(), Failure> {
         deleted => deleted?,
     }
     let name = earlier.name_any();
-    let uid = earlier.uid().unwrap_or_default();
-    client.report(&format!("The earlier job/{name} is now only in the history, as {uid}."));
+    let history = suggest_for(client, earlier, &["history", "-o", "wide"]);
+    client.report(&format!("The earlier job/{name} is now only in the history; see `{history}`"));
     Ok(())
 }
 
