@@ -40,6 +40,9 @@ start_nfs_server() { # start_nfs_server EXPORT
   # Appends, because a mount can hang if mountd restarts without Debian's manage-gids.
   printf '[nfsd]\ngrace-time=10\nlease-time=10\n' >> /etc/nfs.conf
   systemctl restart nfs-server
+  # After the restart, nfsdcld can log a broken pipe without end, which starves an emulated machine.
+  # It only lets clients reclaim their state after another restart.
+  systemctl stop nfsdcld
 }
 
 check_service() {
