@@ -44,7 +44,9 @@ check_shared_home() {
   on b history live -o json | grep '"state": "Interrupted"'
   on a run --host -- true
   expect "earlier result" kept "$(on b results earlier)"
-  expect "leftovers" "" "$(find /homes/server /var/tmp -name 'run-*' -o -name damaged)"
+  # Other scenarios leave their files in /var/tmp too.
+  expect "leftovers" "" \
+    "$(find /homes/server /var/tmp -user nobody \( -name 'run-*' -o -name damaged \))"
   check_shared_images
 }
 
