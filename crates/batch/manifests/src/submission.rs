@@ -37,6 +37,7 @@ use piecework_jobs::{
     manifest::{read_job, write_job},
     requests::{decode, get_job},
     resume, service_pods,
+    source::Patience,
     status::determine_outcome,
     submit::{
         capacity,
@@ -283,7 +284,9 @@ impl<'a> Submission<'a> {
         if self.request.is_ephemeral_server {
             return Ok(());
         }
-        let setting = inputs::set_owners(self.client, &self.inputs, &self.all_jobs);
+        // The Jobs are running by now, so a command that follows them waits for its server.
+        let patience = if self.request.detach { Patience::None } else { Patience::Endless };
+        let setting = inputs::set_owners(self.client, &self.inputs, &self.all_jobs, patience);
         unless_interrupted(setting, interrupt).await
     }
 

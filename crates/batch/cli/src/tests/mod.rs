@@ -9,7 +9,13 @@ mod objects;
 mod run;
 mod wait;
 
-use std::{io::Write, sync::Arc};
+use std::{
+    io::Write,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use axum::{Router, extract::Path, response::IntoResponse, routing::get};
 use clap::Parser;
@@ -60,6 +66,9 @@ pub const GAP_POD: &str = "gap";
 
 /// The name of a Job that is malformed in lists that select it.
 pub const MALFORMED_JOB: &str = "malformed";
+
+/// The name of an object whose first patch finds the server unavailable.
+pub const INTERRUPTED_OBJECT: &str = "interrupted";
 
 fn build_malformed_list() -> Value {
     let metadata = json!({"resourceVersion": "1"});
@@ -135,10 +144,17 @@ impl TestServer {
             .fallback_service(admin);
         let watches = tokio::sync::watch::Sender::new(0);
         let opened = watches.clone();
+        let was_interrupted = Arc::new(AtomicBool::new(false));
         let router = router.layer(axum::middleware::from_fn(
             move |request: axum::extract::Request, next: axum::middleware::Next| {
                 let opened = opened.clone();
+                let is_unavailable = request.method() == http::Method::PATCH
+                    && request.uri().path().ends_with(INTERRUPTED_OBJECT)
+                    && !was_interrupted.swap(true, Ordering::Relaxed);
                 async move {
+                    if is_unavailable {
+                        return http::StatusCode::SERVICE_UNAVAILABLE.into_response();
+                    }
                     let query = request.uri().query().unwrap_or_default();
                     if request.uri().path().ends_with("/jobs") && query.contains(MALFORMED_JOB) {
                         return build_malformed_list().to_string().into_response();

@@ -4,12 +4,15 @@ use std::{future::pending, pin::pin};
 
 use futures::{StreamExt, stream::once};
 use nix::sys::signal::SIGINT;
+use piecework_batch_api::items::INPUTS_LABEL;
 use piecework_client::untyped::watcher::{Change, follow};
 use piecework_jobs::{limits::CLEANUP_TIMEOUT, submit::request::SubmitRequest};
 use piecework_manifests::{error::RunError, workload::Workload};
 use serde_json::{Value, json};
 
-use super::{CommandOutput, GAP_POD, LONG_LINE_POD, MALFORMED_JOB, TestServer, long_line};
+use super::{
+    CommandOutput, GAP_POD, INTERRUPTED_OBJECT, LONG_LINE_POD, MALFORMED_JOB, TestServer, long_line,
+};
 use crate::{
     limits::INTERRUPT_TIMEOUT,
     submission::{ManifestSources, RunRequest, load_workload, run_with_context},
@@ -109,6 +112,28 @@ async fn prints_logs_of_completed_job() {
         "{}",
         output.err
     );
+}
+
+#[tokio::test]
+async fn waits_through_an_outage_right_after_the_job_is_created() {
+    let harness = TestServer::new().await;
+    // An input gets its owners once the Job exists.
+    let input = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": INTERRUPTED_OBJECT, "labels": {INPUTS_LABEL: "lines"}},
+    });
+    let manifest = format!("{}\n---\n{input}", include_str!("../../../../../examples/pi.yaml"));
+    let controller = async {
+        let job = wait_for_job(&harness).await;
+        harness.create_pod(&job, "pi-1").await;
+        harness.set_pod_status("pi-1", "Succeeded", terminated(0)).await;
+        harness.set_job_status("pi", TestServer::completed_status()).await;
+    };
+    let path = harness.write_manifest("m.yaml", &manifest);
+    let (output, ()) = tokio::join!(run(&harness, path, pending()), controller);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.starts_with("first line of pi-1\n"), "{output:?}");
 }
 
 #[tokio::test]

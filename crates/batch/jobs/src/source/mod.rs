@@ -39,14 +39,14 @@ use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::neutralize;
 use tokio::sync::oneshot;
 
-pub(crate) use self::input_lookup::InputLookup;
 pub use self::{
     chunk::{Chunk, Gap, Output},
     delivery::Stage,
     interface::{Changes, ReadOptions},
     reconnect::Patience,
 };
-use self::{interface::Source, pods::PodSource, reconnect::Reconnect, records::RecordSource};
+pub(crate) use self::{input_lookup::InputLookup, reconnect::Reconnect};
+use self::{interface::Source, pods::PodSource, records::RecordSource};
 use crate::{
     content::BUCKET_VARIABLE,
     fields::uses_batches,

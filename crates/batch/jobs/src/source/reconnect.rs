@@ -20,7 +20,7 @@ pub enum Patience {
 }
 
 /// The requests of one source share this, so that each does not wait again for the same outage.
-pub(super) struct Reconnect {
+pub(crate) struct Reconnect {
     pub client: ApiClient,
     patience: Patience,
     /// When the first request failed, and how many have failed since one succeeded.

@@ -23,6 +23,7 @@ use crate::{
     caller::Caller,
     fields::{find_inputs, uses_host},
     requests::decode,
+    source::{Patience, Reconnect},
 };
 
 /// A ConfigMap or Secret that a submission has created, or has asked the server to create.
@@ -142,11 +143,17 @@ pub(super) fn refers_to(job: &Job, name: &str) -> bool {
 }
 
 /// Makes each input a dependent of the Jobs that read it.
+///
+/// # Errors
+///
+/// Fails if a request is rejected, or if an outage of the server outlasts `patience`.
 pub async fn set_owners(
     client: &ApiClient,
     inputs: &[CreatedInput],
     jobs: &[CreatedJob],
+    patience: Patience,
 ) -> Result<(), Failure> {
+    let reconnect = Reconnect::new(client, patience);
     for input in inputs {
         let owners: Vec<Value> = jobs
             .iter()
@@ -155,7 +162,8 @@ pub async fn set_owners(
                 json!({"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid})
             })
             .collect();
-        client.merge_patch(&input.path, &json!({"metadata": {"ownerReferences": owners}})).await?;
+        let patch = json!({"metadata": {"ownerReferences": owners}});
+        reconnect.retry(|| client.merge_patch(&input.path, &patch)).await?;
     }
     Ok(())
 }
