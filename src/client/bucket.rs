@@ -12,7 +12,7 @@ use http::{Request, Response, StatusCode, header::CONTENT_LENGTH};
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::transfer::BUCKET_ANNOTATION;
 use piecework_cli::{ServerFlags, terminal::Terminal};
-use piecework_client::untyped::{ApiClient, limits::READ_TIMEOUT};
+use piecework_client::untyped::{ApiClient, describe_request_error, limits::READ_TIMEOUT};
 use piecework_content::Bucket;
 use piecework_jobs::{
     content::{BUCKET_VARIABLE, parse_bucket_url},
@@ -20,7 +20,6 @@ use piecework_jobs::{
     history::bucket::BucketHistory,
     requests::decode,
 };
-use piecework_telemetry::format_error_chain;
 use serde_json::Value;
 use tower::BoxError;
 
@@ -47,8 +46,7 @@ async fn route(
 ) -> Result<Response<Body>, BoxError> {
     let uri = request.uri().clone();
     let response = cluster.kube_client().send(request).await;
-    let response = response
-        .map_err(|error| format_error_chain(std::error::Error::source(&error).unwrap_or(&error)))?;
+    let response = response.map_err(|error| describe_request_error(&error))?;
     let mut response = response.map(Body::new);
     match Vec::from_iter(uri.path().split('/').skip(1))[..] {
         ["apis"] if !cluster.is_piecework().await? => {

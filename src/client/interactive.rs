@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use kube::client::retry::RetryPolicy;
 use parking_lot::Mutex;
-use piecework_telemetry::format_error_chain;
+use piecework_client::untyped::describe_request_error;
 use tokio::time::Instant;
 use tower::BoxError;
 
@@ -29,10 +29,10 @@ pub fn connect(config: kube::Config) -> anyhow::Result<kube::Client> {
         async move {
             let client = pool.client.lock().clone();
             let mut pending = PendingRequest { pool, sent_at: Some(Instant::now()) };
-            let response = client.send(request).await.map_err(|error| {
-                let cause = std::error::Error::source(&error).unwrap_or(&error);
-                format!("{url}: {}", format_error_chain(cause))
-            })?;
+            let response = client
+                .send(request)
+                .await
+                .map_err(|error| format!("{url}: {}", describe_request_error(&error)))?;
             pending.sent_at = None;
             Ok::<_, BoxError>(response)
         }
@@ -68,5 +68,23 @@ impl Drop for PendingRequest {
         {
             *self.pool.client.lock() = client;
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use piecework_client::untyped::Failure;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn refused_connection_names_the_server_and_the_cause() {
+        let client = connect(kube::Config::new("http://127.0.0.1:1".parse().unwrap())).unwrap();
+        assert_eq!(
+            Failure::from(client.apiserver_version().await.unwrap_err()).to_string(),
+            "unable to connect to the server: http://127.0.0.1:1/: tcp connect error: Connection \
+             refused (os error 111)"
+        );
     }
 }

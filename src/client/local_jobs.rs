@@ -17,7 +17,10 @@ use piecework_batch_api::{
     history::{JobOutcome, JobRecord, RecordMetadata},
     sweep::DIRECTORY_ANNOTATION,
 };
-use piecework_client::clock::{Clock, SystemClock};
+use piecework_client::{
+    clock::{Clock, SystemClock},
+    untyped::describe_request_error,
+};
 use piecework_fs::private;
 use piecework_history::{
     Archive, AttemptQuery, Origin, PageRequest, RecordQuery, Retention, Scope,
@@ -28,7 +31,6 @@ use piecework_jobs::{
     requests::decode,
     sweep::{is_here, was_started_here},
 };
-use piecework_telemetry::format_error_chain;
 use serde::{Deserialize, Serialize};
 use tower::BoxError;
 
@@ -150,9 +152,8 @@ impl LocalHistory {
             let server_url = server_url.clone();
             async move {
                 let is_submission = creates_job(&request);
-                let response = client.send(request).await.map_err(|error| {
-                    format_error_chain(std::error::Error::source(&error).unwrap_or(&error))
-                })?;
+                let response =
+                    client.send(request).await.map_err(|error| describe_request_error(&error))?;
                 if !is_submission || response.status() != StatusCode::CREATED {
                     return Ok::<_, BoxError>(response);
                 }

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use anyhow::Context;
 use http::{Method, Request, StatusCode};
 use kube::client::Body;
-use piecework_telemetry::format_error_chain;
+use piecework_client::untyped::describe_request_error;
 use tokio::sync::Mutex;
 use tower::BoxError;
 
@@ -50,10 +50,7 @@ impl LocalServer {
                         }
                     }
                 }
-                result.map_err(|error| {
-                    let cause = std::error::Error::source(&error).unwrap_or(&error);
-                    BoxError::from(format_error_chain(cause))
-                })
+                result.map_err(|error| BoxError::from(describe_request_error(&error)))
             }
         });
         kube::Client::new(service, namespace)

@@ -1,5 +1,7 @@
 //! The error type of the client commands, formatted like kubectl's errors.
 
+use std::{error::Error, io, iter::successors};
+
 use piecework_api::{InvalidValue, jsonpath::JsonPathError};
 use piecework_telemetry::format_error_chain;
 use serde_json::Value;
@@ -144,7 +146,24 @@ impl From<kube::Error> for Failure {
         if let kube::Error::Api(status) = &error {
             return Self::Status(serde_json::to_value(status).unwrap_or_default());
         }
-        Self::Connection(format_error_chain(&error))
+        Self::Connection(describe_request_error(&error))
+    }
+}
+
+/// Says why a request got no response, without naming the layers of the HTTP client.
+pub fn describe_request_error(error: &kube::Error) -> String {
+    let chain = || successors(Some(error as &dyn Error), |&error| error.source());
+    let is_wrapper = |error: &&(dyn Error + 'static)| {
+        matches!(error.downcast_ref(), Some(kube::Error::Service(_) | kube::Error::HyperError(_)))
+            || error.is::<hyper_util::client::legacy::Error>()
+    };
+    let text = format_error_chain(chain().find(|cause| !is_wrapper(cause)).unwrap_or(error));
+    match chain().find_map(|cause| cause.downcast_ref::<io::Error>()) {
+        // This is how a killed server looks. The message of rustls is a link to its manual.
+        Some(cause) if cause.kind() == io::ErrorKind::UnexpectedEof => {
+            text.replace(&cause.to_string(), "the connection was closed")
+        }
+        _ => text,
     }
 }
 
@@ -153,6 +172,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn connection_errors_name_only_their_cause() {
+        for (kind, cause, expected) in [
+            (io::ErrorKind::ConnectionRefused, "refused", "refused"),
+            (io::ErrorKind::UnexpectedEof, "see the manual", "the connection was closed"),
+        ] {
+            let inner = kube::Error::Service(io::Error::new(kind, cause).into());
+            assert_eq!(
+                Failure::from(kube::Error::Service(inner.into())).to_string(),
+                format!("unable to connect to the server: {expected}")
+            );
+        }
+    }
 
     #[test]
     fn formats_messages() {

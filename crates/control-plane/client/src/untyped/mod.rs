@@ -12,7 +12,7 @@ mod reporter;
 pub mod watcher;
 
 pub use client::{ApiClient, JSON, MERGE_PATCH, TABLE, append_query, limit_silence};
-pub use error::Failure;
+pub use error::{Failure, describe_request_error};
 pub use reporter::{
     ERROR_LABEL, HELP_LABEL, Reporter, Silent, WARNING_LABEL, format_error, format_help,
     format_warning,
