@@ -77,11 +77,11 @@ chart: ## Regenerate the chart and table of results from testing/bench/results.j
 	scripts/chart
 
 test: ## Prove each feature once, run the demo, and list what this host had to skip
-	@scripts/setup build check run test ui browser
+	@scripts/setup build check run test browser
 	scripts/test
 
 test-all: ## Run every test: also variants, fault searches, guides, clusters and Kubernetes
-	@scripts/setup build check run test test-all ui browser
+	@scripts/setup build check run test test-all browser
 	scripts/test --all
 
 e2e: ## Run the tests that use real clients and containers
@@ -93,11 +93,10 @@ ui-types: ## Regenerate ui/src/api/types.ts from the dashboard's views
 	UPDATE_TYPES=1 $(CARGO) test $(WORKSPACE) --lib typescript::
 
 ui: ## Rebuild the dashboard's bundle in crates/batch/dashboard/assets
-	@scripts/setup ui
 	scripts/ui build
 
 test-ui: ## Check the dashboard's sources and bundle, and test it in Chromium
-	@scripts/setup build run ui browser
+	@scripts/setup build run browser
 	scripts/ui check
 	$(BUILD_DEBUG)
 	scripts/ui test
@@ -167,7 +166,7 @@ bench-suites: ## Run the long benchmark suites and write JSON to target/bench (t
 	done
 
 bench-ui: build ## Compare the dashboard's page for Jobs with 100 and with 100,000 indexes
-	@scripts/setup ui browser
+	@scripts/setup browser
 	PIECEWORK=target/release/piecework scripts/ui benchmark
 
 deny: ## Check dependency licences, sources and duplicates (requires cargo-deny)

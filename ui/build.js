@@ -4,9 +4,8 @@
 import { build } from "esbuild";
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 
-const root = fileURLToPath(new URL(".", import.meta.url));
+const root = import.meta.dirname;
 const outdir = join(root, "../crates/batch/dashboard/assets");
 const read = (...path) => readFileSync(join(root, ...path), "utf8");
 

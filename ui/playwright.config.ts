@@ -1,11 +1,11 @@
 import { execFileSync } from "node:child_process";
-import { fileURLToPath } from "node:url";
+import { join } from "node:path";
 
 import { defineConfig } from "@playwright/test";
 
 const chromium =
   process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"]).toString().trim();
-const fonts = fileURLToPath(new URL("tests/support/fonts.conf", import.meta.url));
+const fonts = join(import.meta.dirname, "tests/support/fonts.conf");
 
 export default defineConfig({
   testDir: "tests",

@@ -20,7 +20,7 @@ translate_package() {
     unknown:*) return 1 ;;
     debian:* | *:gcc | *:make | *:git | *:curl | *:perl | *:openssl | *:nftables | *:iptables | \
       *:slirp4netns | *:containerd | *:runc | *:e2fsprogs | *:util-linux | *:binutils | \
-      *:podman | *:jq | *:nodejs | *:npm | *:chromium | alpine:g++) echo "$1" ;;
+      *:podman | *:jq | *:chromium | alpine:g++) echo "$1" ;;
     arch:libc6-dev) echo glibc ;;
     alpine:libc6-dev) echo musl-dev ;;
     *:libc6-dev) echo glibc-devel ;;

@@ -157,9 +157,8 @@ fn check_node_client() -> Result<(), Failed> {
     // Node resolves modules relative to the script.
     let copy = install_dir().join("node_client.mjs");
     fs::copy(script_path("node_client.mjs"), &copy)?;
-    let mut client = ClientProcess::start(
-        Command::new(install_dir().join("node")).arg(copy).arg(server.kubeconfig()).arg("node"),
-    );
+    let mut client =
+        ClientProcess::start(Command::new("node").arg(copy).arg(server.kubeconfig()).arg("node"));
     let mut stdin = client.0.stdin.take().unwrap();
     let mut lines = client.lines();
     let before: Vec<String> = lines.by_ref().take_while(|line| line != "restart").collect();
