@@ -37,13 +37,17 @@ jobs:
     # The tests run containers as root on Debian 12. They need an init process to reap orphans, and
     # temporary directories that are not on overlayfs.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host
       volumes: [/tmp, /var/tmp]
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - if: matrix.targets != 'dist test-dist'
+        uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Install micromamba for the tests with Kubernetes and Helm
         if: matrix.targets == 'lint test-all'
         uses: mamba-org/setup-micromamba@v3

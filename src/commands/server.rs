@@ -136,7 +136,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         biased;
         () = signals::wait_for_shutdown(&mut shutdown) => {}
         error = control_plane.wait_for_failure() => return Err(error),
-        never = reserve::hold(&directory, async || find_need(&client).await) => match never {},
+        never = reserve::hold(&directory, async || find_need(&client).await) => never,
         () = idle::wait(&client, &directory), if is_personal => {}
     }
     if !options.no_agent && (options.node.shutdown_on_exit || is_host_shutting_down().await) {

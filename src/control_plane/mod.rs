@@ -217,8 +217,8 @@ impl ControlPlane {
                 tokio::select! {
                     biased;
                     served = apiserver.serve(listener, tls, api_stopped) => served,
-                    never = kubeconfig_file.run_renewal(&time) => match never {},
-                    never = sign_ins => match never {},
+                    never = kubeconfig_file.run_renewal(&time) => never,
+                    never = sign_ins => never,
                 }
             })
         };

@@ -4,7 +4,7 @@
 //! only on demand, and whatever stays unused is reserved again. Half of it is kept for
 //! `--on-failure` commands, called notices.
 
-use std::{convert::Infallible, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use piecework_jobs::notice_need::Need;
 use piecework_runtime::full_disk::is_full;
@@ -23,8 +23,8 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 /// Reserves space in `directory` if it can. Once the disk is full, releases as much as the result
 /// of `find_need` calls for.
-pub async fn hold(directory: &Path, find_need: impl AsyncFn() -> Need) -> Infallible {
-    let Ok(space) = tempfile::tempfile_in(directory) else { return std::future::pending().await };
+pub async fn hold(directory: &Path, find_need: impl AsyncFn() -> Need) -> ! {
+    let Ok(space) = tempfile::tempfile_in(directory) else { std::future::pending().await };
     // Each chunk comes with an empty file, because a disk can also run out of inodes.
     let mut chunks = Vec::new();
     let mut capacity = 0;

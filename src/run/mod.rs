@@ -537,8 +537,8 @@ async fn run_on_temporary_server(
     let code = tokio::select! {
         biased;
         Some(Err(error)) = forwarding => return Err(fail_run(error.into())),
-        never = reserve::hold(ephemeral.path(), need) => match never {},
-        never = reserve::hold(&base, need), if is_network_directory(&base) => match never {},
+        never = reserve::hold(ephemeral.path(), need) => never,
+        never = reserve::hold(&base, need), if is_network_directory(&base) => never,
         code = follow(client.clone(), workload, request, dashboard, interrupts) => code,
         // A clean shutdown is no longer possible. The next run removes the leftovers.
         error = control_plane.wait_for_failure() => return Err(fail_run(error)),

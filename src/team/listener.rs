@@ -4,7 +4,6 @@
 
 use std::{
     collections::HashMap,
-    convert::Infallible,
     fs::{self, DirBuilder, Permissions},
     io::ErrorKind,
     os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt, lchown},
@@ -56,7 +55,7 @@ impl TeamListener {
     }
 
     /// Signs callers in to `apiserver`, which is at `url`. Runs until dropped.
-    pub async fn serve(self, apiserver: &ApiServer, url: String, ca_pem: String) -> Infallible {
+    pub async fn serve(self, apiserver: &ApiServer, url: String, ca_pem: String) -> ! {
         let mut tasks: JoinSet<()> = JoinSet::new();
         let mut callers: HashMap<tokio::task::Id, u32> = HashMap::new();
         loop {

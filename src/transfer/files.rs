@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     env,
     fs::File,
     io::{self, Read},
@@ -103,7 +102,7 @@ impl PodStore {
     }
 
     /// Stores the files of each item when the runner asks for that.
-    pub async fn answer_requests(&self, transfer: &Transfer) -> io::Result<Infallible> {
+    pub async fn answer_requests(&self, transfer: &Transfer) -> io::Result<!> {
         let open =
             |name| File::options().read(true).write(true).open(Path::new(DIRECTORY).join(name));
         let requests = open(REQUEST_FILE)?;

@@ -7,7 +7,6 @@
 mod temporary;
 
 use std::{
-    convert::Infallible,
     io::Write,
     net::{IpAddr, SocketAddr},
     path::Path,
@@ -162,7 +161,7 @@ async fn run(
             let _ = writeln!(stdout, "ready: node {name} of {url} ({address})");
             let _ = stdout.flush();
         }
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
     let unused = (options.temporary)
         .then(|| temporary::wait_until_unused(&membership.client, &name, options.idle_timeout));
@@ -171,10 +170,10 @@ async fn run(
         () = signals::wait_for_shutdown(&mut shutdown) => {}
         Some(()) = OptionFuture::from(unused) => {}
         result = &mut agent => bail!(describe_exit(result)),
-        never = membership.renew_certificates() => match never {},
+        never = membership.renew_certificates() => never,
         // A node may not read Jobs, so it cannot tell which Pod has a notice.
-        never = data_dir::reserve::hold(state_dir, async || Need::Outcome) => match never {},
-        never = announce_ready => match never {},
+        never = data_dir::reserve::hold(state_dir, async || Need::Outcome) => never,
+        never = announce_ready => never,
     }
     detect_host_shutdown.await;
     let _ = stop.send(true);

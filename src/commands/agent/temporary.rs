@@ -94,7 +94,7 @@ pub async fn wait_until_unused(client: &Client, node: &str, idle_timeout: Durati
     };
     tokio::select! {
         biased;
-        never = informer.run() => match never {},
+        never = informer.run() => never,
         () = idle => tracing::info!("leaving after {idle_timeout:?} without work"),
         () = lost => tracing::warn!("leaving after {SERVER_TIMEOUT:?} without the server"),
     }

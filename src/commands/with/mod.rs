@@ -40,7 +40,7 @@ pub fn execute(mut process: Process, mut options: WithOptions) -> ExitCode {
         },
     };
     ExitCode::from(result.unwrap_or_else(|error| {
-        process.report_error(&error);
+        let _ = process.report_error(&error);
         SERVER_FAILED
     }))
 }

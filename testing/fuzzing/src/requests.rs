@@ -176,7 +176,7 @@ pub(crate) fn fuzz_requests(input: &[u8]) {
         let InProcessServer { runtime, router, .. } = cell.get_or_init(start_server);
         let router = router.clone();
         let (code, body) = runtime.block_on(async move {
-            let response = router.oneshot(request).await.unwrap_or_else(|never| match never {});
+            let response = router.oneshot(request).await.unwrap_or_else(|never| never);
             let code = response.status().as_u16();
             // Only read error bodies, because a watch never ends.
             let body = if code < 500 {

@@ -22,7 +22,7 @@ pub async fn serve(
     servers: Vec<SocketAddr>,
     healthy: watch::Receiver<Vec<bool>>,
 ) {
-    for offset in 0.. {
+    for offset in 0..usize::MAX {
         let Ok((client, _)) = listener.accept().await else { continue };
         tokio::spawn(proxy(client, offset, servers.clone(), healthy.clone()));
     }

@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    convert::Infallible,
     sync::Arc,
 };
 
@@ -402,7 +401,7 @@ fn json_response(
     code: u16,
     value: &Value,
 ) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
-    let chunk = Ok::<_, Infallible>(encode_frame(value)).map_err(|never| match never {});
+    let chunk = Ok(encode_frame(value));
     stream_response(code, stream::iter([chunk]))
 }
 

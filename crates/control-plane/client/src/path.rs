@@ -73,9 +73,7 @@ mod tests {
         // Echo the request URI as the Pod's name.
         let echo = tower::service_fn(|request: http::Request<kube::client::Body>| async move {
             let pod = serde_json::json!({"metadata": {"name": request.uri().to_string()}});
-            Ok::<_, std::convert::Infallible>(http::Response::new(kube::client::Body::from(
-                pod.to_string().into_bytes(),
-            )))
+            Ok::<_, !>(http::Response::new(kube::client::Body::from(pod.to_string().into_bytes())))
         });
         let pods: Api<Pod> = Api::namespaced(kube::Client::new(echo, "n"), "n");
         for (name, expected) in [

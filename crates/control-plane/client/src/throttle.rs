@@ -77,7 +77,6 @@ pub fn is_watch(request: &Request<Body>) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::convert::Infallible;
 
     use bytes::Bytes;
     use futures::future::join_all;
@@ -127,10 +126,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stalled_response_body_times_out() {
-        let silent =
-            || StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
+        let silent = || StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, !>>());
         let server = tower::service_fn(move |_: Request<Body>| async move {
-            Ok::<_, Infallible>(Response::new(silent()))
+            Ok::<_, !>(Response::new(silent()))
         });
         let api: Api<Pod> = Api::namespaced(with_limits(Client::new(server, "ns")), "ns");
         assert!(is_transient(

@@ -44,7 +44,7 @@ fn run_writer(directory: &str) {
         let writers = (0..WRITERS).map(|writer| {
             let store = Arc::clone(&store);
             async move {
-                for number in 0u64.. {
+                for number in 0..u64::MAX {
                     let relaxed = writer % 4 == 3;
                     let kind = if relaxed { "relaxed" } else { "strict" };
                     let name = format!("{opened_at}-{writer}-{number}");

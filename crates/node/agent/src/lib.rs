@@ -281,14 +281,14 @@ async fn run_agent(
     let result = tokio::select! {
         biased;
         result = agent => result,
-        never = context.history.retry_spooled() => match never {},
-        never = networking => match never {},
-        never = policies => match never {},
-        never = device_monitor.run(&context) => match never {},
-        never = disk_scanner.run(), if housekeeping_enabled => match never {},
-        never = eviction::runaways::run(&context) => match never {},
-        never = image_gc, if housekeeping_enabled => match never {},
-        never = eviction_monitor.run(), if housekeeping_enabled => match never {},
+        never = context.history.retry_spooled() => never,
+        never = networking => never,
+        never = policies => never,
+        never = device_monitor.run(&context) => never,
+        never = disk_scanner.run(), if housekeeping_enabled => never,
+        never = eviction::runaways::run(&context) => never,
+        never = image_gc, if housekeeping_enabled => never,
+        never = eviction_monitor.run(), if housekeeping_enabled => never,
         // Skip the final status update: the Node belongs to the other agent now.
         superseded = heartbeat.run(&node) => {
             // Its Pods do too, so nothing else would ever stop their local containers.
@@ -300,7 +300,7 @@ async fn run_agent(
             }
             return Err(superseded);
         }
-        never = server::serve(listener, options.tls, router, &context) => match never {},
+        never = server::serve(listener, options.tls, router, &context) => never,
     };
     futures::future::join(heartbeat.mark_not_ready(&node), context.history.flush()).await;
     result

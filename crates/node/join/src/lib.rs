@@ -29,7 +29,7 @@
 //!     address: Some([10, 0, 0, 2].into()),
 //! };
 //! let membership = piecework_join::join(options, std::sync::Arc::new(SystemClock)).await?;
-//! match membership.renew_certificates().await {}
+//! membership.renew_certificates().await
 //! # }
 //! ```
 
@@ -213,7 +213,7 @@ async fn try_join(
 
 impl Membership {
     /// Obtains the serving certificate and renews both certificates until cancelled.
-    pub async fn renew_certificates(&self) -> std::convert::Infallible {
+    pub async fn renew_certificates(&self) -> ! {
         tokio::select! {
             biased;
             never = renewal::run(self, CertificatePurpose::Client, &self.client_identity) => never,

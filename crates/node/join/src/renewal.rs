@@ -1,7 +1,7 @@
 //! Obtains a certificate if there is none and renews it before it expires. Failures are retried
 //! indefinitely, one request at a time.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use piecework_client::backoff::{Backoff, RetryLimits};
 
@@ -17,7 +17,7 @@ pub(crate) async fn run(
     membership: &Membership,
     purpose: CertificatePurpose,
     current: &IdentityResolver,
-) -> Infallible {
+) -> ! {
     let mut backoff =
         Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
     // `is_postdated` judges the serving certificate against the client certificate.

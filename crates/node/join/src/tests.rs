@@ -279,7 +279,7 @@ async fn falls_back_to_token_outside_validity_period() {
         tokio::select! {
             biased;
             changed = tokio::time::timeout(TIMEOUT, change.changed()) => changed.unwrap().unwrap(),
-            never = membership.renew_certificates() => match never {},
+            never = membership.renew_certificates() => never,
         }
     }
 }

@@ -119,7 +119,8 @@ impl Map {
     /// Sets a field and returns its previous value.
     pub fn insert(&mut self, name: impl Into<Text>, value: Value) -> Option<Value> {
         let (field, is_new) = self.get_or_insert_null(name.into());
-        Some(mem::replace(field, value)).filter(|_| !is_new)
+        let previous = mem::replace(field, value);
+        (!is_new).then_some(previous)
     }
 
     /// Returns the field's value and whether it was just inserted as null.

@@ -3,7 +3,7 @@
 //! The first interrupt deletes the Jobs, or cancels them on Kubernetes, and waits for their Pods to
 //! terminate. A second one force-deletes the Pods. Both waits have a timeout.
 
-use std::{convert::Infallible, future::pending, pin::Pin, time::Duration};
+use std::{future::pending, pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, future::join};
 use nix::sys::signal::Signal;
@@ -73,7 +73,7 @@ pub async fn stop(
         let removed = tokio::select! {
             biased;
             removed = removal => removed,
-            never = keep_printing(follower.as_mut(), progress) => match never {},
+            never = keep_printing(follower.as_mut(), progress) => never,
         };
         if let Some(follower) = follower.as_mut().filter(|_| signal.is_some()) {
             let printing = follower.print_remaining(progress);
@@ -110,7 +110,7 @@ pub async fn stop(
 }
 
 /// Prints the logs that containers write during shutdown.
-async fn keep_printing(follower: Option<&mut JobFollower>, progress: &mut Progress) -> Infallible {
+async fn keep_printing(follower: Option<&mut JobFollower>, progress: &mut Progress) -> ! {
     if let Some(follower) = follower {
         // A closed stdout must not stop the deletion.
         let _ = follower.print_remaining(progress).await;

@@ -64,7 +64,7 @@ pub fn build_phases(observed: &ObservedAttempt, back_off_start: Option<Timestamp
     let is_first = attempt.restart == 0;
     let starts = [
         (PhaseKind::BackOff, back_off_start),
-        (PhaseKind::Queued, Some(attempt.created_at).filter(|_| is_first)),
+        (PhaseKind::Queued, is_first.then_some(attempt.created_at)),
         (PhaseKind::Starting, attempt.accepted_at.filter(|_| is_first)),
         (PhaseKind::Pulling, attempt.pull_started_at),
         (PhaseKind::Starting, attempt.pull_finished_at),

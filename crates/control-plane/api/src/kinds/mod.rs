@@ -116,7 +116,7 @@ mod tests {
                 kind.kind
             );
             let plural = by_kind(&kind.api_version(), &kind.kind).map(|found| &found.plural);
-            assert_eq!(plural, Some(&kind.plural).filter(|_| kind.verbs.contains(&"create")));
+            assert_eq!(plural, kind.verbs.contains(&"create").then_some(&kind.plural));
             assert!(kind.definition.ends_with(&format!(".{}", kind.kind)));
             assert_eq!(kind.singular, kind.kind.to_lowercase());
         }

@@ -66,7 +66,7 @@ impl<'a> ListWriter<'a> {
         let first = std::mem::take(&mut self.is_empty);
         self.items.write(|out| {
             let is_json = self.encoding != Encoding::Protobuf;
-            out.extend(Some(b',').filter(|_| is_json && !first));
+            out.extend((is_json && !first).then_some(b','));
             let item = match self.representation {
                 Representation::Object if is_json => {
                     let type_meta =

@@ -12,7 +12,7 @@
 //! Health checks, streams and watches that have caught up need no seat. In-process components need
 //! one only for large objects.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -326,7 +326,7 @@ impl Throttle<'_> {
         Response::from_parts(
             parts,
             Body::from_stream(
-                stream::iter(chunks).then(|chunk| yield_if_full(chunk).map(Ok::<_, Infallible>)),
+                stream::iter(chunks).then(|chunk| yield_if_full(chunk).map(Ok::<_, !>)),
             ),
         )
     }

@@ -100,8 +100,7 @@ pub(crate) async fn watch(
         // Fall back to plain HTTP if the connection cannot be upgraded.
         _ => {}
     }
-    let mut response =
-        Response::new(Body::from_stream(chunks.map(Ok::<Bytes, std::convert::Infallible>)));
+    let mut response = Response::new(Body::from_stream(chunks.map(Ok::<Bytes, !>)));
     let content_type = match encoding {
         Encoding::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         Encoding::Json | Encoding::Yaml => "application/json",

@@ -1,7 +1,7 @@
 //! Generates self-contained kubeconfigs and renews the administrator's file before its certificate
 //! expires.
 
-use std::{convert::Infallible, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
@@ -116,7 +116,7 @@ impl KubeconfigFile {
     }
 
     /// Renews the file whenever necessary. Runs until dropped.
-    pub async fn run_renewal(&mut self, clock: &Clock) -> Infallible {
+    pub async fn run_renewal(&mut self, clock: &Clock) -> ! {
         loop {
             tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
             match self.renew(clock()) {

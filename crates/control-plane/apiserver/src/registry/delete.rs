@@ -105,7 +105,7 @@ pub(crate) async fn remove(
             kind,
             namespace,
             requested_name: name,
-            old: Some(&after).filter(|_| removed),
+            old: removed.then_some(&after),
             new: None,
         };
         let charge = quota::charge(&registry.admission, change).await?;

@@ -265,7 +265,7 @@ pub(crate) async fn write(
         if let Some(history) = history.filter(|_| is_removed) {
             history.prepare_removal(write.kind, &current).await;
         }
-        let after = Some(&new).filter(|_| !is_removed);
+        let after = (!is_removed).then_some(&new);
         let change = quota::ObjectChange {
             kind: write.kind,
             namespace: write.namespace,

@@ -54,7 +54,7 @@ impl ListOptions {
     /// Like `matches`, but decodes only the fields that the selectors read. `text` must be a fully
     /// defaulted object other than an Event.
     pub(crate) fn matches_raw(&self, kind: &Kind, text: &[u8]) -> Option<bool> {
-        let labels = Some("/metadata/labels").filter(|_| !self.labels.requirements.is_empty());
+        let labels = (!self.labels.requirements.is_empty()).then_some("/metadata/labels");
         let pointers: BTreeSet<&str> = self.fields.pointers(kind).chain(labels).collect();
         let text = str::from_utf8(text).ok()?;
         let mut parts = Value::Null;

@@ -1,11 +1,8 @@
 //! Serving and conversion of custom objects (spec/custom-resources.md 4).
 
-use std::{
-    convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
 };
 
 use axum::body::Body;
@@ -107,7 +104,7 @@ async fn install_webhook(server: &TestServer) -> Arc<AtomicUsize> {
 }
 
 /// Fails for an object named `broken`.
-async fn answer_review(request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+async fn answer_review(request: Request<Incoming>) -> Result<Response<Body>, !> {
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let mut review: Value = serde_json::from_slice(&body).unwrap();
     let request = review["request"].take();
@@ -257,7 +254,7 @@ async fn slow_write_does_not_prune_by_an_outdated_schema() {
     let body = Body::from_stream(futures::stream::once(async move {
         set_versions(&other, vec![build_version("v1", "added")]).await;
         other.post(V1, &build_object("v1", "a", json!({"added": 1}))).await.expect(201);
-        Ok::<_, Infallible>("{}")
+        Ok::<_, !>("{}")
     }));
     let path = format!("{V1}/a");
     let headers = [("content-type", "application/merge-patch+json")];

@@ -148,7 +148,7 @@ async fn logs_come_from_the_node_agent() {
         let user = crate::authn::parse_certificate_identity(&certificate).unwrap().user;
         let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
             let text = format!("{user} asked for {}\n", request.uri());
-            async move { Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(text))) }
+            async move { Ok::<_, !>(http::Response::new(Body::from(text))) }
         });
         let io = hyper_util::rt::TokioIo::new(stream);
         let _ = hyper::server::conn::http1::Builder::new().serve_connection(io, service).await;

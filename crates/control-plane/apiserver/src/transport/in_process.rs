@@ -3,7 +3,7 @@
 //! Requests are authenticated as one fixed identity and otherwise behave as they do over TLS. Each
 //! runs in its own task, so that a caller's concurrent requests can use several CPUs.
 
-use std::{convert::Infallible, panic, sync::Arc, task};
+use std::{panic, sync::Arc, task};
 
 use axum::{BoxError, body::Body};
 use bytes::Bytes;
@@ -43,10 +43,10 @@ where
     B::Error: Into<BoxError>,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Response<Body>, !>>;
 
-    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> task::Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> task::Poll<Result<(), !>> {
         task::Poll::Ready(Ok(()))
     }
 

@@ -3,7 +3,7 @@
 //! Each connection runs in its own task and is identified by its client certificate. Shutdown ends
 //! all watches.
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use futures::{
@@ -228,10 +228,7 @@ struct ConnectionService {
 }
 
 impl ConnectionService {
-    async fn handle(
-        self: Arc<Self>,
-        request: Request<Incoming>,
-    ) -> Result<Response<Body>, Infallible> {
+    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, !> {
         let ConnectionService {
             pipeline,
             intake,

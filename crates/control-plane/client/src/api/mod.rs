@@ -320,7 +320,7 @@ mod tests {
         let echo = tower::service_fn(|request: http::Request<Body>| async move {
             let accept = request.headers()[http::header::ACCEPT].to_str().unwrap();
             let body = json!({"metadata": {"name": accept}}).to_string().into_bytes();
-            Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(body)))
+            Ok::<_, !>(http::Response::new(Body::from(body)))
         });
         let api = Api::<Pod>::namespaced(Client::new(echo, "ns"), "ns").to_metadata_api();
         let fetched = api.get("p").await;

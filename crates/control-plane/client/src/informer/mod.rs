@@ -16,7 +16,7 @@ mod reflector;
 #[cfg(test)]
 mod tests;
 
-use std::{convert::Infallible, fmt::Debug, sync::Arc};
+use std::{fmt::Debug, sync::Arc};
 
 use cache::StagedList;
 pub use cache::{Cache, Delta, object_key};
@@ -131,7 +131,7 @@ where
     }
 
     /// Lists and watches until the future is dropped.
-    pub async fn run(self) -> Infallible {
+    pub async fn run(self) -> ! {
         reflector::start(self.api.raw.clone(), self.selectors.clone(), Box::new(self)).await
     }
 

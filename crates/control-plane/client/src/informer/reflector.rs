@@ -1,6 +1,6 @@
 //! Drives the list-and-watch of an informer, and retries every failure with backoff.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kube::api::ListParams;
@@ -31,7 +31,7 @@ pub(super) fn start(
     api: RawApi,
     selectors: ListParams,
     sink: Box<dyn Sink>,
-) -> BoxFuture<'static, Infallible> {
+) -> BoxFuture<'static, !> {
     let query = [
         ("fieldSelector", selectors.field_selector.as_deref().unwrap_or_default()),
         ("labelSelector", selectors.label_selector.as_deref().unwrap_or_default()),
@@ -48,7 +48,7 @@ pub(super) fn start(
     Box::pin(run(source, sink, api.request.url_path))
 }
 
-async fn run(mut source: ListWatch, mut sink: Box<dyn Sink>, resource: String) -> Infallible {
+async fn run(mut source: ListWatch, mut sink: Box<dyn Sink>, resource: String) -> ! {
     let mut backoff = Backoff::new(RECONNECT_BACKOFF);
     // Whether a watch has failed since the last list.
     let mut was_disconnected = false;

@@ -44,7 +44,7 @@ struct Fixture {
     server: FakeServer,
     cache: Cache<Pod>,
     deltas: mpsc::UnboundedReceiver<String>,
-    task: tokio::task::JoinHandle<Infallible>,
+    task: tokio::task::JoinHandle<!>,
 }
 
 impl Fixture {

@@ -1,10 +1,7 @@
 //! CronJob controller tests with an in-process API server, frozen caches and a manual clock.
 #![allow(clippy::unwrap_used)]
 
-use std::{
-    convert::Infallible,
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::{
     Router,
@@ -54,12 +51,8 @@ where
 /// The first write of a CronJob's status fails.
 fn fail_first_status_write(
     router: Router,
-) -> impl tower::Service<
-    Request<kube::client::Body>,
-    Response = Response,
-    Error = Infallible,
-    Future: Send,
-> + Clone {
+) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = !, Future: Send> + Clone
+{
     let has_failed = Arc::new(AtomicBool::new(false));
     tower::service_fn(move |request: Request<kube::client::Body>| {
         let router = router.clone();

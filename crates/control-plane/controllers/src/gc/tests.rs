@@ -1,12 +1,9 @@
 //! Garbage collector tests against an in-process API server.
 #![allow(clippy::unwrap_used)]
 
-use std::{
-    convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
 };
 
 use axum::{Router, extract::Request, http::Method, response::Response};
@@ -78,12 +75,8 @@ async fn keeps_concurrently_orphaned_object() {
 fn count_reads(
     router: Router,
     reads: Arc<AtomicUsize>,
-) -> impl tower::Service<
-    Request<kube::client::Body>,
-    Response = Response,
-    Error = Infallible,
-    Future: Send,
-> + Clone {
+) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = !, Future: Send> + Clone
+{
     tower::service_fn(move |request: Request<kube::client::Body>| {
         let router = router.clone();
         if request.method() == Method::GET

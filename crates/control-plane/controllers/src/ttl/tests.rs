@@ -1,7 +1,7 @@
 //! TTL controller tests with an in-process API server and a manual clock.
 #![allow(clippy::unwrap_used)]
 
-use std::{convert::Infallible, fmt::Debug, time::Duration};
+use std::{fmt::Debug, time::Duration};
 
 use axum::{Router, extract::Request, http::Method, response::Response};
 use futures::{StreamExt, TryStreamExt};
@@ -99,12 +99,8 @@ async fn fixture(seconds: i64) -> Fixture {
 fn record_deletes(
     router: Router,
     deletes: Arc<Mutex<Vec<(String, Value)>>>,
-) -> impl tower::Service<
-    Request<kube::client::Body>,
-    Response = Response,
-    Error = Infallible,
-    Future: Send,
-> + Clone {
+) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = !, Future: Send> + Clone
+{
     tower::service_fn(move |request: Request<kube::client::Body>| {
         let router = router.clone();
         let deletes = deletes.clone();

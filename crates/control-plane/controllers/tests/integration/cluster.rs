@@ -408,12 +408,8 @@ fn container_status(state: &str, detail: Value, ready: bool) -> Value {
 fn inject_faults(
     router: Router,
     every: usize,
-) -> impl tower::Service<
-    Request<kube::client::Body>,
-    Response = Response,
-    Error = std::convert::Infallible,
-    Future: Send,
-> + Clone {
+) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = !, Future: Send> + Clone
+{
     let writes = Arc::new(AtomicUsize::new(0));
     tower::service_fn(move |request: Request<kube::client::Body>| {
         let router = router.clone();

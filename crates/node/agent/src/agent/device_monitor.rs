@@ -1,7 +1,5 @@
 //! Keeps the device inventory up to date, and reports each unusable spec or device once.
 
-use std::convert::Infallible;
-
 use k8s_openapi::api::core::v1::Node;
 use piecework_batch_api::extensions::DISABLED_DEVICES_ANNOTATION;
 use piecework_cdi::Inventory;
@@ -41,9 +39,9 @@ impl DeviceMonitor {
     }
 
     /// Reloads the specs periodically.
-    pub async fn run(mut self, context: &Context) -> Infallible {
+    pub async fn run(mut self, context: &Context) -> ! {
         if context.devices.config.spec_dirs.is_empty() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         loop {
             tokio::time::sleep(CDI_RELOAD_PERIOD).await;

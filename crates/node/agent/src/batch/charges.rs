@@ -162,7 +162,7 @@ impl Allowance {
 impl Meter for Allowance {
     fn charge(&self, bytes: u64, files: u64) -> Result<(), Error> {
         let cost = bytes.saturating_add(files.saturating_mul(self.inode_bytes));
-        if self.remaining.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(cost)).is_ok() {
+        if self.remaining.try_update(Relaxed, Relaxed, |left| left.checked_sub(cost)).is_ok() {
             return Ok(());
         }
         self.has_refused.store(true, Relaxed);

@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     io,
     sync::Arc,
 };
@@ -101,7 +100,7 @@ impl ImageGc {
         context: Arc<Context>,
         pods: Cache<Pod>,
         housekeeping: Housekeeping,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             tokio::time::sleep(IMAGE_COLLECTION_PERIOD).await;
             if let Err(error) = self.collect(&context, &pods, &housekeeping).await {

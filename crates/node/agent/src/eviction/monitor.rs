@@ -7,7 +7,7 @@
 //! Memory stall notifications from the kernel trigger a check immediately. Disk and PIDs are polled
 //! every `PRESSURE_PERIOD`, as in the kubelet.
 
-use std::{convert::Infallible, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -92,9 +92,9 @@ impl<'a> EvictionMonitor<'a> {
     }
 
     /// Checks for pressure periodically and on memory stalls.
-    pub async fn run(mut self) -> Infallible {
+    pub async fn run(mut self) -> ! {
         if self.eviction.thresholds.is_empty() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         self.pods.synced().await;
         let mut stalls = MemoryStalls::watch();

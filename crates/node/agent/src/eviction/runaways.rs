@@ -2,7 +2,7 @@
 //!
 //! The policy for memory is in [`crate::pressure::spare_memory`].
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::quantity::format_bytes;
@@ -62,7 +62,7 @@ impl PodGroup {
 }
 
 /// Checks periodically while members have Pods on the node.
-pub async fn run(context: &Context) -> Infallible {
+pub async fn run(context: &Context) -> ! {
     context.network.pods.synced().await;
     loop {
         match check(context).await {

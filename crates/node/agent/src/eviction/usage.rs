@@ -4,7 +4,7 @@
 //! are measured only under disk pressure. Scans are costly but the free space is cheap to read, so
 //! a scan starts early once enough was written to put a member over their budget.
 
-use std::{collections::BTreeMap, convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::Cache;
@@ -83,7 +83,7 @@ impl DiskScanner {
     }
 
     /// Scans periodically, and early if a member may have exceeded their budget.
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         self.pods.synced().await;
         loop {
             let start = Instant::now();

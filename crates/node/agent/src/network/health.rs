@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
-    convert::Infallible,
     io,
     net::{Ipv4Addr, Ipv6Addr},
     sync::Arc,
@@ -37,7 +36,7 @@ use crate::{
 };
 
 /// Keeps one listener per health check port. Dropping the future closes them.
-pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> Infallible {
+pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> ! {
     let mut servers = JoinSet::new();
     let mut listeners: BTreeMap<u16, AbortHandle> = BTreeMap::new();
     let error_log = RecentErrors::default();
@@ -129,7 +128,7 @@ async fn serve_connection(
         let mut response = Response::new(Full::<Bytes>::from(body.to_string()));
         *response.status_mut() = status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        async move { Ok::<_, Infallible>(response) }
+        async move { Ok::<_, !>(response) }
     });
     http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), handler).await
 }

@@ -4,7 +4,7 @@
 //! Rules are updated at most once per `FORWARDING_INTERVAL`, or when a new Pod needs them. Kinds
 //! that the server does not serve are not watched.
 
-use std::{convert::Infallible, net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc};
 
 use k8s_openapi::api::{
     core::v1::{Node, Pod, Service},
@@ -59,7 +59,7 @@ pub struct LocalNode {
 }
 
 /// Runs the sync loops. `local` is `None` if the node cannot have peers.
-pub async fn run(network: &Network, client: kube::Client, local: Option<LocalNode>) -> Infallible {
+pub async fn run(network: &Network, client: kube::Client, local: Option<LocalNode>) -> ! {
     let changed = Arc::clone(&network.changed);
     let node_sync = sync_nodes(network, client.clone(), Arc::clone(&changed), local);
     tokio::select! {
@@ -76,10 +76,10 @@ async fn sync_nodes(
     client: kube::Client,
     changed: Arc<Notify>,
     local: Option<LocalNode>,
-) -> Infallible {
+) -> ! {
     let Some(local) = local else {
         let _ = network.routes_synced.set(());
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     };
     let (mut nodes, node_cache) =
         Informer::new(Api::<Node>::all(client.clone()), ListParams::default());
@@ -143,18 +143,14 @@ async fn restore_pod_cidr(
     }
 }
 
-async fn sync_services(
-    network: &Network,
-    client: kube::Client,
-    changed: Arc<Notify>,
-) -> Infallible {
+async fn sync_services(network: &Network, client: kube::Client, changed: Arc<Notify>) -> ! {
     if network.cluster.is_none() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     if !supports_services(&client).await {
         // May already be set by an earlier run.
         let _ = network.services_synced.set(());
-        return apply_changes(network, &changed, || {}).await;
+        apply_changes(network, &changed, || {}).await;
     }
     let (mut services, all_services) =
         Informer::new(Api::<Service>::all(client.clone()), ListParams::default());
@@ -200,7 +196,7 @@ fn publish_services(network: &Network, services: &Cache<Service>, slices: &Cache
     });
 }
 
-async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) -> Infallible {
+async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) -> ! {
     let mut backoff =
         Backoff::new(RetryLimits { base: FORWARDING_INTERVAL, cap: FORWARDING_RETRY_CAP });
     let mut checks =

@@ -3,8 +3,6 @@
 //! Only runtime failures that last `RUNTIME_DOWN_AFTER` make the node NotReady, so that a restart
 //! does not cause evictions.
 
-use std::convert::Infallible;
-
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -18,7 +16,7 @@ pub async fn watch<F: Future<Output = Option<String>>, G: Future<Output = Option
     check: impl Fn() -> F,
     find_fault: impl Fn() -> G,
     not_ready: watch::Sender<Option<String>>,
-) -> Infallible {
+) -> ! {
     let mut failing_since: Option<Instant> = None;
     loop {
         sleep(RUNTIME_CHECK_PERIOD).await;
@@ -48,7 +46,7 @@ mod tests {
         tokio::select! {
             biased;
             result = reason.wait_for(Option::is_none) => assert!(result.is_ok()),
-            never = watch(|| async { None }, std::future::pending, not_ready) => match never {}
+            never = watch(|| async { None }, std::future::pending, not_ready) => never
         }
     }
 
@@ -74,7 +72,7 @@ mod tests {
         tokio::select! {
             biased;
             () = checks => {},
-            never = watch(check, || async { None }, not_ready) => match never {}
+            never = watch(check, || async { None }, not_ready) => never
         }
     }
 }

@@ -9,7 +9,7 @@ mod state;
 mod streams;
 mod usage;
 
-use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, sync::Arc};
+use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
 
 use authorization::Authorizer;
 use axum::{Router, routing::get};
@@ -59,7 +59,7 @@ pub async fn serve(
     tls: rustls::ServerConfig,
     router: Router,
     context: &Arc<Context>,
-) -> Infallible {
+) -> ! {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let mut connections = JoinSet::new();
     // Any Pod can connect, even from the API server's address. Evict the oldest handshake, because

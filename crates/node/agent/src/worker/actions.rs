@@ -3,7 +3,7 @@
 //! Each action is marked in `ObservedPod` before it starts, and its result goes to
 //! `Worker::handle_completion`. Work that completes immediately is not spawned as a task.
 
-use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
+use std::{future::Future, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::OptionFuture};
 use jiff::Timestamp;
@@ -479,13 +479,13 @@ impl Worker {
             self.spawn_abortable(async move {
                 let store_files = match &collecting {
                     Some(pod) => outbox::serve(&context, pod).boxed(),
-                    None => std::future::pending::<Infallible>().boxed(),
+                    None => std::future::pending::<!>().boxed(),
                 };
                 let container_spec = container_spec.as_ref();
                 let exit = tokio::select! {
                     biased;
                     exit = exit::wait_with_message(&context, &id, container_spec, &log) => exit,
-                    never = store_files => match never {},
+                    never = store_files => never,
                 };
                 Observation::State {
                     container,

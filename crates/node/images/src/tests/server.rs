@@ -57,7 +57,7 @@ struct FileLimit(AtomicU64);
 
 impl crate::Meter for FileLimit {
     fn charge(&self, _bytes: u64, files: u64) -> Result<(), Error> {
-        let left = self.0.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(files));
+        let left = self.0.try_update(Relaxed, Relaxed, |left| left.checked_sub(files));
         left.map(drop).map_err(|_| Error::Invalid("too many files".into()))
     }
 }

@@ -1,7 +1,7 @@
 //! Tests which connection carries a request, against a server that numbers its connections.
 #![allow(clippy::unwrap_used)]
 
-use std::{convert::Infallible, future::pending, net::SocketAddr, time::Duration};
+use std::{future::pending, net::SocketAddr, time::Duration};
 
 use futures::future::join_all;
 use hyper_util::{rt::TokioIo, server::conn::auto};
@@ -34,7 +34,7 @@ async fn respond(
     request: Request<Incoming>,
     connection: usize,
     stalled: watch::Sender<usize>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     if request.uri().path() == "/stall" {
         stalled.send_modify(|count| *count += 1);
         pending::<()>().await;
@@ -70,7 +70,7 @@ impl Fixture {
         let connections = fixture.connections.clone();
         let stalled = fixture.stalled.clone();
         tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..usize::MAX {
                 let handshake = acceptor.accept(listener.accept().await.unwrap().0);
                 let stalled = stalled.clone();
                 let service = hyper::service::service_fn(move |request| {

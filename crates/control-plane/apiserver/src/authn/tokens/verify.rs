@@ -73,7 +73,7 @@ async fn check_bound_object(
         }
     };
     let Some(resource) = kinds::by_kind("v1", kind) else { return Ok(Some(not_found())) };
-    let scope = Some(namespace).filter(|_| resource.is_namespaced());
+    let scope = resource.is_namespaced().then_some(namespace);
     let Some(stored) = lookup::find(&authenticator.storage, resource, scope, &object.name).await?
     else {
         return Ok(Some(not_found()));

@@ -9,8 +9,6 @@ pub mod spare;
 pub mod upload;
 pub mod upload_cache;
 
-use std::convert::Infallible;
-
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::{
@@ -68,14 +66,14 @@ async fn retry<T, F: Future<Output = Result<T>>>(
         result = tokio::select! {
             biased;
             result = sleep(pause).then(|()| transfer()) => result,
-            never = repeat_warning(context, pod, &message) => match never {},
+            never = repeat_warning(context, pod, &message) => never,
         };
     }
     result
 }
 
 /// Keeps an Event current, which tells clients that the Pod still waits.
-async fn repeat_warning(context: &Context, pod: &Pod, message: &str) -> Infallible {
+async fn repeat_warning(context: &Context, pod: &Pod, message: &str) -> ! {
     loop {
         events::publish_warning(context, pod, None, "FailedTransfer", message.to_owned());
         sleep(WAIT_EVENT_INTERVAL.unsigned_abs()).await;

@@ -3,7 +3,7 @@
 //! The container can write anything to its outbox, which only ever becomes content of its own
 //! namespace.
 
-use std::{convert::Infallible, fs::File, io, path::Path, sync::Arc, time::Duration};
+use std::{fs::File, io, path::Path, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_content::Digest;
@@ -26,7 +26,7 @@ const DISK_FULL: &str = "Failed to store the collected files; retrying: the disk
                          data directory has no room for a copy of them; free some space there";
 
 /// Answers the requests of the Pod's runner.
-pub async fn serve(context: &Context, pod: &Pod) -> Infallible {
+pub async fn serve(context: &Context, pod: &Pod) -> ! {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let directory = context.paths.batch(uid);
     loop {

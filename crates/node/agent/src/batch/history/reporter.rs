@@ -1,6 +1,6 @@
 //! Delivers reports, and spools those of manifests while the server fails.
 
-use std::{convert::Infallible, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -168,7 +168,7 @@ impl Reporter {
     }
 
     /// Delivers spooled reports, with backoff after failures. Cancel safe.
-    pub async fn retry_spooled(&self) -> Infallible {
+    pub async fn retry_spooled(&self) -> ! {
         let mut backoff =
             Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: HISTORY_RETRY_CAP });
         loop {

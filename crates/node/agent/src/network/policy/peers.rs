@@ -1,6 +1,6 @@
 //! Watches namespaces and the Pods of other nodes, which is needed only while policies exist.
 
-use std::{convert::Infallible, net::Ipv4Addr, sync::Arc};
+use std::{net::Ipv4Addr, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Namespace, Pod, PodSpec, PodStatus};
 use kube::api::ListParams;
@@ -19,7 +19,7 @@ use crate::{limits::FIRST_RULES_WAIT, network::host_pods::uses_host_network};
 /// Informers that stop when this is dropped.
 pub struct PeerWatch {
     pods: Cache<Pod>,
-    _tasks: JoinSet<Infallible>,
+    _tasks: JoinSet<!>,
 }
 
 impl PeerWatch {

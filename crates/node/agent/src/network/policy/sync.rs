@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     fmt::Debug,
     mem,
     net::Ipv4Addr,
@@ -53,12 +52,8 @@ const FORBIDDEN: &str = "its agent cannot list them (apply deploy/agent/network-
 
 /// Enforces policies on a registered node. If that turns out to be impossible, sets `unsupported`
 /// to the reason and annotates the Node.
-pub async fn run(
-    network: &Network,
-    client: kube::Client,
-    unsupported: &SetOnce<String>,
-) -> Infallible {
-    let Some(cluster) = &network.cluster else { return std::future::pending().await };
+pub async fn run(network: &Network, client: kube::Client, unsupported: &SetOnce<String>) -> ! {
+    let Some(cluster) = &network.cluster else { std::future::pending().await };
     let is_readable = SetOnce::new();
     let watch_policies = async {
         is_readable.wait().await;
@@ -101,7 +96,7 @@ async fn report_support(
     network: &Network,
     client: &kube::Client,
     unsupported: &SetOnce<String>,
-) -> Infallible {
+) -> ! {
     if network.runtime.packet_filter_unsupported_reason().is_none() {
         if let Err(Error::Unsupported(reason)) = network.runtime.probe_packet_filter().await {
             let _ = unsupported.set(reason);
@@ -140,7 +135,7 @@ struct PolicySyncer<'a> {
 }
 
 impl PolicySyncer<'_> {
-    async fn run(mut self) -> Infallible {
+    async fn run(mut self) -> ! {
         let enforcer = &self.network.policies;
         // The previous run's rules stay until the labels of its Pods are known.
         self.network.pods.synced().await;

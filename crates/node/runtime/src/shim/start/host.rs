@@ -3,7 +3,6 @@
 //! It has all the rights of its user. An unprivileged shim can start processes only as itself.
 
 use std::{
-    convert::Infallible,
     ffi::CString,
     fs::{self, File},
     io,
@@ -137,7 +136,7 @@ impl<'a> HostProgram<'a> {
         streams: &InstalledStdio,
         lent_nodes: Option<&LentNodes>,
         report: BorrowedFd<'_>,
-    ) -> Result<Infallible, Error> {
+    ) -> Result<!, Error> {
         let Self { spec, host, .. } = self;
         init::set_oom_score(spec.resources.oom_score_adj)?;
         hierarchy::move_self(self.layout, |name| self.find_cgroup(name))?;

@@ -147,7 +147,7 @@ impl Program {
         streams: InstalledStdio,
         report: BorrowedFd<'_>,
         before_exec: impl FnOnce() -> Result<(), Error>,
-    ) -> Result<std::convert::Infallible, String> {
+    ) -> Result<!, String> {
         // SAFETY: this runs under `Child::start`, which exits without using or dropping the
         // descriptors inherited from the shim.
         unsafe { sys::process::close_all_but(report) }
@@ -204,7 +204,7 @@ impl Program {
         }
         before_exec().map_err(|error| error.to_string())?;
         let error = match nix::unistd::execve(&program, &self.arguments, &environment) {
-            Ok(never) => match never {},
+            Ok(never) => never,
             Err(errno) => io::Error::from(errno),
         };
         Err(format!("exec {program:?}: {}", command::format_errno(&error)))
