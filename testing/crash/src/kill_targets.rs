@@ -17,7 +17,7 @@ use piecework_runtime::{
         records::{self, ShimClaim},
     },
 };
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 /// Kills each shim with the given probability and returns the UIDs of the affected Pods.
 pub fn kill_shims(data: &Path, probability: f64, random: &mut StdRng) -> Result<BTreeSet<String>> {

@@ -5,7 +5,7 @@
 
 use std::{ffi::OsString, fmt, path::Path};
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 /// A point at which the server can be made to crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use kube::Client;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{Instant, timeout};
 
 use crate::{

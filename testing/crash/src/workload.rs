@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use k8s_openapi::api::batch::v1::Job;
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value, json};
 
 use crate::{audit::CONTROLLER_UID, batches};

@@ -1,6 +1,6 @@
 //! Generates fuzz inputs by deterministically mutating valid ones.
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::FuzzTarget;
 

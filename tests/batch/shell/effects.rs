@@ -33,7 +33,7 @@ impl Effects {
 }
 
 fn describe_file(entry: walkdir::DirEntry) -> (PathBuf, String) {
-    let file = entry.metadata().unwrap();
+    let file = entry.path().symlink_metadata().unwrap();
     let contents =
         file.is_file().then(|| fs::read(entry.path()).unwrap().escape_ascii().to_string());
     let owner = (file.uid(), file.gid());

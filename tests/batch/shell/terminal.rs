@@ -49,7 +49,7 @@ fn run_with_keys(shell: &Shell, command: &str, keys: &str) -> String {
     let session = format!("{{ {keys}; }} | TERM=xterm SHELL=/bin/bash script -qc \"$0\" /dev/null");
     let mut terminal = shell.enter(shell.account);
     terminal.args(["bash", "-c", &session, &script]);
-    let mut parser = vt100::Parser::new(ROWS, COLUMNS, 0);
+    let mut parser = vt100::Parser::new(ROWS.try_into().unwrap(), COLUMNS.try_into().unwrap(), 0);
     parser.process(&terminal.output().unwrap().stdout);
     let screen = parser.screen();
     let mut text = String::new();

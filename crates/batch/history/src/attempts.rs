@@ -6,7 +6,6 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use piecework_batch_api::history::{
     Attempt, AttemptEntry, ContainerRole, OutputState, Page, RecordMetadata,
 };
-use rusqlite::{ToSql, params};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -16,7 +15,7 @@ use crate::{
     outputs::{self, Content, OutputReader},
     query::build_page,
     records::{self, JobRow},
-    sql::{Json, Row, hash_id},
+    sql::{Json, Param, Row, hash_id, params},
     usage,
 };
 
@@ -336,7 +335,7 @@ fn read_page(
     db: &Connection,
     job: i64,
     sql: &str,
-    params: &[&dyn ToSql],
+    params: &[&dyn Param],
     query: &AttemptQuery,
 ) -> Result<Page<AttemptEntry>> {
     let mut items = Vec::new();

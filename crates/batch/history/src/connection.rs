@@ -16,7 +16,9 @@ use std::{
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
-use rusqlite::{Transaction, TransactionBehavior, config::DbConfig, types::FromSql};
+use rusqlite::{
+    Transaction, TransactionBehavior, config::DbConfig, params_from_iter, types::FromSql,
+};
 use serde_json::Value;
 
 use crate::{
@@ -259,7 +261,9 @@ impl Connection {
     pub(crate) fn execute(&self, sql: &str, params: impl Params) -> Result<usize> {
         let values = params.to_values();
         match &self.driver {
-            Driver::Sqlite(sqlite) => Ok(sqlite.prepare_cached(sql)?.execute(&*values)?),
+            Driver::Sqlite(sqlite) => {
+                Ok(sqlite.prepare_cached(sql)?.execute(params_from_iter(&values))?)
+            }
             Driver::Postgres(session) => session.execute(sql, &values),
         }
     }
@@ -295,7 +299,7 @@ impl Connection {
             Driver::Postgres(session) => return session.find_map(sql, &values, visit),
         };
         let mut statement = sqlite.prepare_cached(sql)?;
-        let mut rows = statement.query(&*values)?;
+        let mut rows = statement.query(params_from_iter(&values))?;
         while let Some(row) = rows.next()? {
             if let Some(found) = visit(&Row::Sqlite(row))? {
                 return Ok(Some(found));
@@ -324,7 +328,9 @@ impl Connection {
         let decoded: rusqlite::Result<_> = match &self.driver {
             Driver::Sqlite(sqlite) => {
                 let mut statement = sqlite.prepare_cached(sql)?;
-                statement.query_map(&*values, |row| decode(&Row::Sqlite(row)))?.collect()
+                statement
+                    .query_map(params_from_iter(&values), |row| decode(&Row::Sqlite(row)))?
+                    .collect()
             }
             Driver::Postgres(session) => {
                 session.query(sql, &values)?.iter().map(|row| decode(&Row::Postgres(row))).collect()

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use rusqlite::{ToSql, types::ToSqlOutput};
-
 use crate::{
-    Archive, Cursor, Error, Result, connection::Connection, output_writer, outputs, salvage::TABLES,
+    Archive, Cursor, Error, Result, connection::Connection, output_writer, outputs,
+    salvage::TABLES, sql::Param,
 };
 
 const NOT_EMPTY: &str = "the destination already has a history; copy to an empty database";
@@ -58,10 +57,10 @@ fn copy_rows(from: &Connection, to: &Connection) -> Result<()> {
     }
     for (table, _) in TABLES {
         from.for_each(&format!("SELECT * FROM {table}"), [], |row| {
-            let values: Vec<ToSqlOutput> = (0..row.count_columns())
-                .map(|column| row.get_ref(column).map(ToSqlOutput::Borrowed))
+            let values: Vec<_> = (0..row.count_columns())
+                .map(|column| row.get_ref(column))
                 .collect::<rusqlite::Result<_>>()?;
-            let values: Vec<&dyn ToSql> = values.iter().map(|value| value as _).collect();
+            let values: Vec<&dyn Param> = values.iter().map(|value| value as _).collect();
             let sql = format!("INSERT INTO {table} VALUES ({})", vec!["?"; values.len()].join(","));
             to.execute(&sql, &*values).map(drop)
         })?;

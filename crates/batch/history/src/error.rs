@@ -57,7 +57,7 @@ impl From<rusqlite::Error> for Error {
                 Error::Damaged(message)
             }
             (Some(ErrorCode::DiskFull), _) => Error::Full,
-            (_, SqliteFailure(cause, _)) if cause.extended_code == SQLITE_IOERR_SHMSIZE => {
+            (_, SqliteFailure(cause, _)) if cause.extended_code.get() == SQLITE_IOERR_SHMSIZE => {
                 Error::Full
             }
             (_, FromSqlConversionFailure(..) | InvalidColumnType(..)) => Error::InvalidRow(message),

@@ -9,7 +9,7 @@ use std::{
 
 use piecework_batch_api::history::MAX_INLINE_OUTPUT_BYTES;
 
-use crate::{Result, connection::Connection, directory::ignore_missing, objects};
+use crate::{Result, connection::Connection, directory::ignore_missing, objects, sql::params};
 
 /// Reads the zstd frames of an output.
 pub type OutputReader = Box<dyn Read + Send>;
@@ -73,7 +73,7 @@ pub(crate) fn insert(
             (Some(get_name(path)), None)
         }
     };
-    let row = rusqlite::params![attempt, job, failed, content.size() as i64, file, data];
+    let row = params![attempt, job, failed, content.size() as i64, file, data];
     db.execute("INSERT INTO outputs VALUES (?, ?, ?, ?, ?, ?)", row).map(drop)
 }
 

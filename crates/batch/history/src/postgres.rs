@@ -2,10 +2,7 @@
 
 use std::{cell::Cell, sync::Arc};
 
-use rusqlite::{
-    ToSql, TransactionBehavior,
-    types::{ToSqlOutput, ValueRef},
-};
+use rusqlite::TransactionBehavior;
 use tokio::task::AbortHandle;
 use tokio_postgres::{
     Client,
@@ -14,7 +11,7 @@ use tokio_postgres::{
 
 use crate::{
     Error, Result, SharedStorage,
-    sql::{CRON_JOB, Row},
+    sql::{CRON_JOB, Param, PostgresValue, Row},
 };
 
 /// What SQLite writes differently, or needs as a hint for its planner.
@@ -40,8 +37,6 @@ const BEGIN_WRITE: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
 const BEGIN_READ: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
     SET LOCAL idle_in_transaction_session_timeout = '10min'";
 const ROWS_PER_FETCH: usize = 256;
-
-type Parameter = (Box<dyn types::ToSql + Sync>, Type);
 
 pub(crate) struct Session {
     pub(crate) storage: Arc<SharedStorage>,
@@ -96,7 +91,7 @@ impl Session {
         self.send(self.client.batch_execute(&translate(sql)))
     }
 
-    pub(crate) fn execute(&self, sql: &str, values: &[&dyn ToSql]) -> Result<usize> {
+    pub(crate) fn execute(&self, sql: &str, values: &[&dyn Param]) -> Result<usize> {
         let (sql, parameters) = bind(sql, values)?;
         Ok(self.send(self.client.execute_typed(&sql, &borrow(&parameters)))? as usize)
     }
@@ -104,7 +99,7 @@ impl Session {
     pub(crate) fn query(
         &self,
         sql: &str,
-        values: &[&dyn ToSql],
+        values: &[&dyn Param],
     ) -> Result<Vec<tokio_postgres::Row>> {
         let (sql, parameters) = bind(sql, values)?;
         self.send(self.client.query_typed(&sql, &borrow(&parameters)))
@@ -113,7 +108,7 @@ impl Session {
     pub(crate) fn find_map<T>(
         &self,
         sql: &str,
-        values: &[&dyn ToSql],
+        values: &[&dyn Param],
         mut visit: impl FnMut(&Row) -> Result<Option<T>>,
     ) -> Result<Option<T>> {
         let cursor = self.cursors.replace(self.cursors.get() + 1);
@@ -148,8 +143,9 @@ fn translate(sql: &str) -> String {
 }
 
 /// Numbers the placeholders of a query. A null is written into it, because its type is unknown.
-fn bind(sql: &str, values: &[&dyn ToSql]) -> Result<(String, Vec<Parameter>)> {
-    let parameters: Vec<_> = values.iter().map(|value| convert(*value)).collect::<Result<_>>()?;
+fn bind(sql: &str, values: &[&dyn Param]) -> Result<(String, Vec<PostgresValue>)> {
+    let parameters: Vec<_> =
+        values.iter().map(|value| value.to_postgres()).collect::<rusqlite::Result<_>>()?;
     let sql = translate(sql);
     let mut pieces = sql.split('?');
     let mut bound = pieces.next().unwrap_or_default().to_owned();
@@ -161,29 +157,10 @@ fn bind(sql: &str, values: &[&dyn ToSql]) -> Result<(String, Vec<Parameter>)> {
             _ => bound += &format!("${number}{rest}"),
         }
     }
-    let unused = || -> Parameter { (Box::new(0_i64), Type::INT8) };
+    let unused = || -> PostgresValue { (Box::new(0_i64), Type::INT8) };
     Ok((bound, parameters.into_iter().map(|value| value.unwrap_or_else(unused)).collect()))
 }
 
-fn convert(value: &dyn ToSql) -> Result<Option<Parameter>> {
-    let output = value.to_sql()?;
-    let value = match &output {
-        ToSqlOutput::Borrowed(value) => *value,
-        ToSqlOutput::Owned(value) => value.into(),
-        _ => return Err(Error::Invalid("a parameter has an unsupported type".to_owned())),
-    };
-    Ok(match value {
-        ValueRef::Null => None,
-        ValueRef::Integer(number) => Some((Box::new(number), Type::INT8)),
-        ValueRef::Real(number) => Some((Box::new(number), Type::FLOAT8)),
-        ValueRef::Blob(bytes) => Some((Box::new(bytes.to_vec()), Type::BYTEA)),
-        // Text cannot hold a NUL. JSON escapes it, so this changes only keys.
-        ValueRef::Text(bytes) => {
-            Some((Box::new(String::from_utf8_lossy(bytes).replace('\0', "\u{fffd}")), Type::TEXT))
-        }
-    })
-}
-
-fn borrow(parameters: &[Parameter]) -> Vec<(&(dyn types::ToSql + Sync), Type)> {
+fn borrow(parameters: &[PostgresValue]) -> Vec<(&(dyn types::ToSql + Sync), Type)> {
     parameters.iter().map(|(value, type_)| (&**value, type_.clone())).collect()
 }

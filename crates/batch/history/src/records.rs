@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, io};
 
 use jiff::Timestamp;
 use piecework_batch_api::history::{DroppedData, JobOutcome, JobRecord, JobTotals, Page};
-use rusqlite::params;
 use serde_json::json;
 
 use crate::{
@@ -12,7 +11,7 @@ use crate::{
     connection::{Connection, compress},
     items,
     query::build_page,
-    sql::{CRON_JOB, Json, Row},
+    sql::{CRON_JOB, Json, Row, params},
 };
 
 const SELECT: &str = "SELECT id, attempt_bytes, snapshot, created, recorded FROM jobs";

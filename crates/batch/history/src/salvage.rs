@@ -11,7 +11,7 @@ use piecework_batch_api::{
     items::RERUN_OF_ANNOTATION,
     sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
 };
-use rusqlite::{ErrorCode, TransactionBehavior::Immediate, params_from_iter, types::ToSqlOutput};
+use rusqlite::{ErrorCode, TransactionBehavior::Immediate, params_from_iter};
 
 use crate::{
     Error, JobSnapshot, Origin, Result, attempts,
@@ -116,7 +116,7 @@ fn copy_table(
                 None => break,
             };
             let values: rusqlite::Result<Vec<_>> =
-                (0..columns).map(|column| row.get_ref(column).map(ToSqlOutput::Borrowed)).collect();
+                (0..columns).map(|column| row.get_ref(column)).collect();
             match (row.get::<_, i64>(0), values) {
                 (Ok(found), Ok(values)) if last_key.is_none_or(|last| found <= last) => {
                     is_whole &= insert.execute(params_from_iter(values))? == 1;

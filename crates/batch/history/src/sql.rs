@@ -2,7 +2,7 @@
 
 use rusqlite::{
     ToSql,
-    types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
+    types::{Assign, FromSql, FromSqlError, FromSqlResult, ValueRef},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
@@ -12,33 +12,94 @@ use tokio_postgres::types::{self as postgres, Type};
 pub(crate) const CRON_JOB: &str =
     "iif(json_valid(snapshot), snapshot ->> '$.record.cronJob', NULL)";
 
-/// The values of `?` and `?N` in a query.
-pub(crate) trait Params {
-    fn to_values(&self) -> Vec<&dyn ToSql>;
+/// A parameter as PostgreSQL receives it.
+pub(crate) type PostgresValue = (Box<dyn postgres::ToSql + Sync>, Type);
+
+/// A value that both databases accept. [`ToSql`] alone can bind only to a statement of SQLite.
+pub(crate) trait Param: ToSql {
+    /// Returns `None` for NULL, whose type PostgreSQL must infer.
+    fn to_postgres(&self) -> rusqlite::Result<Option<PostgresValue>>;
 }
 
-impl Params for &[&dyn ToSql] {
-    fn to_values(&self) -> Vec<&dyn ToSql> {
+impl Param for ValueRef<'_> {
+    fn to_postgres(&self) -> rusqlite::Result<Option<PostgresValue>> {
+        Ok(match *self {
+            ValueRef::Null => None,
+            ValueRef::Integer(number) => Some((Box::new(number), Type::INT8)),
+            ValueRef::Real(number) => Some((Box::new(number), Type::FLOAT8)),
+            ValueRef::Blob(bytes) => Some((Box::new(bytes.to_vec()), Type::BYTEA)),
+            // Text cannot hold a NUL. JSON escapes it, so this changes only keys.
+            ValueRef::Text(bytes) => {
+                let text = String::from_utf8_lossy(bytes).replace('\0', "\u{fffd}");
+                Some((Box::new(text), Type::TEXT))
+            }
+        })
+    }
+}
+
+macro_rules! impl_param {
+    ($($type:ty),* => |$value:ident| $converted:expr) => {$(
+        impl Param for $type {
+            fn to_postgres(&self) -> rusqlite::Result<Option<PostgresValue>> {
+                let $value = self;
+                $converted.to_postgres()
+            }
+        }
+    )*};
+}
+
+impl_param!(i64 => |number| ValueRef::Integer(*number));
+impl_param!(bool, i32, u32 => |number| i64::from(*number));
+impl_param!(str, String => |text| ValueRef::Text(text.as_bytes()));
+impl_param!([u8], Vec<u8> => |bytes| ValueRef::Blob(bytes));
+
+impl<T: Param> Param for Option<T> {
+    fn to_postgres(&self) -> rusqlite::Result<Option<PostgresValue>> {
+        self.as_ref().map_or(Ok(None), T::to_postgres)
+    }
+}
+
+impl<T: Param + ?Sized> Param for &T {
+    fn to_postgres(&self) -> rusqlite::Result<Option<PostgresValue>> {
+        T::to_postgres(self)
+    }
+}
+
+/// Lists values of different types as [`Params`].
+macro_rules! params {
+    ($($value:expr),* $(,)?) => {
+        &[$(&$value as &dyn $crate::sql::Param),*] as &[&dyn $crate::sql::Param]
+    };
+}
+pub(crate) use params;
+
+/// The values of `?` and `?N` in a query.
+pub(crate) trait Params {
+    fn to_values(&self) -> Vec<&dyn Param>;
+}
+
+impl Params for &[&dyn Param] {
+    fn to_values(&self) -> Vec<&dyn Param> {
         self.to_vec()
     }
 }
 
-impl Params for [&dyn ToSql; 0] {
-    fn to_values(&self) -> Vec<&dyn ToSql> {
+impl Params for [&dyn Param; 0] {
+    fn to_values(&self) -> Vec<&dyn Param> {
         Vec::new()
     }
 }
 
-impl<T: ToSql> Params for [T; 1] {
-    fn to_values(&self) -> Vec<&dyn ToSql> {
+impl<T: Param> Params for [T; 1] {
+    fn to_values(&self) -> Vec<&dyn Param> {
         vec![&self[0]]
     }
 }
 
 macro_rules! impl_params {
     ($($name:ident $position:tt),*) => {
-        impl<$($name: ToSql),*> Params for ($($name,)*) {
-            fn to_values(&self) -> Vec<&dyn ToSql> {
+        impl<$($name: Param),*> Params for ($($name,)*) {
+            fn to_values(&self) -> Vec<&dyn Param> {
                 vec![$(&self.$position),*]
             }
         }
@@ -111,10 +172,22 @@ impl<'a> postgres::FromSql<'a> for Column<'a> {
 /// for values whose structure users control.
 pub(crate) struct Json<T>(pub(crate) T);
 
+impl<T: Serialize> Json<T> {
+    fn encode(&self) -> rusqlite::Result<String> {
+        serde_json::to_string(&self.0)
+            .map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))
+    }
+}
+
 impl<T: Serialize> ToSql for Json<T> {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        let text = serde_json::to_string(&self.0);
-        text.map(Into::into).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))
+    fn to_sql(&self, target: Assign) -> rusqlite::Result<()> {
+        self.encode()?.to_sql(target)
+    }
+}
+
+impl<T: Serialize> Param for Json<T> {
+    fn to_postgres(&self) -> rusqlite::Result<Option<PostgresValue>> {
+        self.encode()?.to_postgres()
     }
 }
 

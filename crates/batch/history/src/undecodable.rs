@@ -4,7 +4,12 @@
 
 use piecework_batch_api::history::Attempt;
 
-use crate::{JobSnapshot, Result, Scope, connection::Connection, database::Database, sql::Json};
+use crate::{
+    JobSnapshot, Result, Scope,
+    connection::Connection,
+    database::Database,
+    sql::{Json, params},
+};
 
 /// Returns up to five names of Jobs in which reads have skipped a row.
 pub(crate) fn list_skipped(
@@ -23,7 +28,7 @@ pub(crate) fn list_skipped(
     );
     let uids = scope.encode_uids();
     let jobs = Json(jobs);
-    let params = rusqlite::params![scope.namespace, uids, scope.local, reference, jobs];
+    let params = params![scope.namespace, uids, scope.local, reference, jobs];
     database.read(|db| db.query_all(&sql, params, |row| row.get(0)))
 }
 

@@ -5,13 +5,12 @@ use piecework_batch_api::{
     history::Attempt,
     usage::{HOUR_SECONDS, ReportBuilder, UsageReport, UsageRow, charge_attempt},
 };
-use rusqlite::params;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Archive, Error, JobSnapshot, Origin, Result,
     connection::{Connection, USAGE_TABLES},
-    sql::{Json, hash_id},
+    sql::{Json, hash_id, params},
 };
 
 /// The series of everything that `piecework run` has requested and used.

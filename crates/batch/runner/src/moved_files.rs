@@ -110,7 +110,7 @@ impl<'a> CallerFiles<'a> {
 
 fn list_files(root: &Path) -> impl Iterator<Item = (Fingerprint, PathBuf)> {
     (WalkDir::new(root).same_file_system(true).into_iter().flatten()).filter_map(|entry| {
-        Some((compute_fingerprint(&entry.metadata().ok()?)?, entry.into_path()))
+        Some((compute_fingerprint(&entry.path().symlink_metadata().ok()?)?, entry.into_path()))
     })
 }
 

@@ -4,7 +4,7 @@
 //! from `rcgen`.
 
 use parking_lot::Mutex;
-use rand::{Rng, RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, RngExt, SeedableRng, rngs::StdRng};
 
 /// Generates a server's random identifiers.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl Identifiers {
     }
 
     #[allow(clippy::disallowed_methods)] // All randomness in this crate goes through here.
-    fn draw<T>(&self, draw: impl FnOnce(&mut dyn RngCore) -> T) -> T {
+    fn draw<T>(&self, draw: impl FnOnce(&mut dyn Rng) -> T) -> T {
         match &self.seeded {
             Some(seeded) => draw(&mut *seeded.lock()),
             None => draw(&mut rand::rng()),

@@ -10,7 +10,6 @@ use piecework_telemetry::format_error_chain;
 use rustls::{
     ClientConfig, RootCertStore,
     client::ResolvesClientCert,
-    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, pem::PemObject},
 };
 
@@ -70,10 +69,6 @@ impl Server {
     }
 }
 
-fn create_crypto_provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
-
 /// Starts a TLS configuration that trusts only `ca_pem`.
 pub(crate) fn create_tls_builder(
     ca_pem: &str,
@@ -85,7 +80,7 @@ pub(crate) fn create_tls_builder(
             .add(certificate.map_err(|error| invalid(error.to_string()))?)
             .map_err(|error| invalid(error.to_string()))?;
     }
-    let builder = ClientConfig::builder_with_provider(create_crypto_provider())
+    let builder = ClientConfig::builder_with_provider(piecework_tls::create_provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| invalid(error.to_string()))?;
     Ok(builder.with_root_certificates(roots))

@@ -7,11 +7,17 @@ use std::{fs, io, path::Path, sync::Arc};
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::ring::default_provider,
+    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
 };
 
 pub use verifier::{Verifier, parse_certificate};
+
+/// Returns the cryptography of every TLS client and server that piecework configures.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, as SECURITY.md says")]
+pub fn create_provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
 
 /// Reads every certificate of a PEM bundle. Other sections, such as keys, are skipped.
 ///
@@ -46,7 +52,7 @@ pub fn load_host_certificates() -> Vec<CertificateDer<'static>> {
 pub fn load_host_config() -> Result<ClientConfig, rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(load_host_certificates());
-    Ok(ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    Ok(ClientConfig::builder_with_provider(create_provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth())
@@ -74,7 +80,7 @@ pub fn build_config(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfi
 fn build_with_verifier(
     verifier: Arc<dyn ServerCertVerifier>,
 ) -> Result<ClientConfig, rustls::Error> {
-    Ok(ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    Ok(ClientConfig::builder_with_provider(create_provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
@@ -119,7 +125,7 @@ impl ServerCertVerifier for NoVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider()
+        create_provider()
             .signature_verification_algorithms
             .supported_schemes()
             .into_iter()

@@ -56,7 +56,7 @@ impl Verifier {
     pub fn new(load_trusted: impl FnOnce() -> Certificates + Send + 'static) -> Self {
         Self {
             trusted: LazyLock::new(Box::new(load_trusted)),
-            algorithms: crypto::ring::default_provider().signature_verification_algorithms,
+            algorithms: crate::create_provider().signature_verification_algorithms,
         }
     }
 

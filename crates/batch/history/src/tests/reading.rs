@@ -69,7 +69,7 @@ fn runs_of_a_schedule_are_found_without_a_scan() {
         format!("EXPLAIN QUERY PLAN {}", crate::records::format_list_sql(&Scope::ALL, &query));
     let plan = archive
         .database
-        .read(|db| db.query_all(&sql, &[&0 as &dyn rusqlite::ToSql; 9][..], |row| row.get(3)));
+        .read(|db| db.query_all(&sql, &[&0 as &dyn crate::sql::Param; 9][..], |row| row.get(3)));
     let plan: Vec<String> = plan.unwrap();
     assert!(plan[0].starts_with("SEARCH jobs USING INDEX scheduled_runs"), "{plan:?}");
 }

@@ -305,10 +305,9 @@ impl Delivery {
 
     /// Returns whether the bytes so far are the whole output, or `None` if nothing can tell.
     fn compare_with_checksum(&self) -> Option<bool> {
-        let attempt =
-            Some(&self.request.entry.attempt).filter(|_| self.request.options.is_exact())?;
+        let attempt = self.request.options.is_exact().then_some(&self.request.entry.attempt)?;
         if let Some(LogChecksum { bytes, sha256 }) = &attempt.log_checksum {
-            let actual = format!("{:x}", self.sha256.clone().finalize());
+            let actual = hex::encode(self.sha256.clone().finalize());
             return Some(*bytes == self.checksum.count_bytes() && *sha256 == actual);
         }
         Some(*attempt.checksum.as_ref()? == self.checksum.to_string())

@@ -124,7 +124,9 @@ fn check_bytes(text: Text) -> Result<Option<Value>, ScalarError> {
 /// Formats a base64 error like Go, with the offset of the invalid byte or the incomplete group.
 pub fn format_base64_error(text: &str, error: &DecodeError) -> String {
     let offset = match error {
-        DecodeError::InvalidByte(offset, _) | DecodeError::InvalidLastSymbol(offset, _) => *offset,
+        DecodeError::InvalidByte(offset, _) | DecodeError::InvalidLastSymbol { offset, .. } => {
+            *offset
+        }
         _ => text.len() / 4 * 4,
     };
     format!("illegal base64 data at input byte {offset}")

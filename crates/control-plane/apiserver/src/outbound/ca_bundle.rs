@@ -10,7 +10,6 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
     server::ParsedCertificate,
 };
@@ -24,7 +23,7 @@ pub(super) async fn build_tls_config(pem: &[u8]) -> Result<ClientConfig, BoxErro
         CertificateDer::pem_slice_iter(pem).map_while(Result::ok).collect();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(bundle.clone());
-    let provider = Arc::new(default_provider());
+    let provider = piecework_tls::create_provider();
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .build()
         .map_err(|_| "caBundle contains no valid PEM certificate")?;

@@ -14,9 +14,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{
-    Error, error::invalid, issue::ValidityPeriod, parse_certificate_pem, parse_key_pem, tls,
-};
+use super::{Error, error::invalid, issue::ValidityPeriod, parse_certificate_pem, parse_key_pem};
 use crate::clock;
 
 /// A certificate with its key, ready for use.
@@ -30,8 +28,12 @@ impl IssuedCertificate {
     pub(super) fn parse((certificate, key): &(String, String)) -> Result<Self, Error> {
         let der = parse_certificate_pem(certificate)?;
         let period = ValidityPeriod::from_certificate(&der)?;
-        let key = CertifiedKey::from_der(vec![der], parse_key_pem(key)?, &tls::provider())
-            .map_err(invalid("certificate and key"))?;
+        let key = CertifiedKey::from_der(
+            vec![der],
+            parse_key_pem(key)?,
+            &piecework_tls::create_provider(),
+        )
+        .map_err(invalid("certificate and key"))?;
         Ok(IssuedCertificate { key: Arc::new(key), period })
     }
 

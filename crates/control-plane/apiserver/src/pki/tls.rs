@@ -3,19 +3,15 @@
 
 use std::sync::Arc;
 
+use piecework_tls::create_provider;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::ResolvesClientCert,
-    crypto::{CryptoProvider, ring},
     pki_types::CertificateDer,
     server::{ResolvesServerCert, WebPkiClientVerifier},
 };
 
 use super::{Error, error::invalid};
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
 
 fn build_root_store(cas: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
@@ -37,12 +33,14 @@ pub(super) fn build_server_config(
     certificates: Arc<dyn ResolvesServerCert>,
     client_auth: ClientAuth,
 ) -> Result<ServerConfig, Error> {
-    let builder =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(build_root_store(cas)?), provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(
+        Arc::new(build_root_store(cas)?),
+        create_provider(),
+    );
     let builder =
         if client_auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
     let verifier = builder.build().map_err(invalid("client verification"))?;
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(create_provider())
         .with_safe_default_protocol_versions()
         .map_err(invalid("TLS"))?
         .with_client_cert_verifier(verifier)
@@ -55,7 +53,7 @@ pub(super) fn build_client_config(
     ca: CertificateDer<'static>,
     certificates: Arc<dyn ResolvesClientCert>,
 ) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(create_provider())
         .with_safe_default_protocol_versions()
         .map_err(invalid("TLS"))?;
     Ok(builder

@@ -1,6 +1,6 @@
 //! Tests of admission webhooks, against a TLS server on loopback.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -28,7 +28,7 @@ async fn respond(
     request: Request<Incoming>,
     handler: Handler,
     requests: watch::Sender<Vec<Value>>,
-) -> Result<http::Response<Body>, Infallible> {
+) -> Result<http::Response<Body>, !> {
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let mut review = piecework_json::from_slice(&body).unwrap();
     let request = review["request"].take();
@@ -49,7 +49,7 @@ impl TestWebhook {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = params.self_signed(&key).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = piecework_tls::create_provider();
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

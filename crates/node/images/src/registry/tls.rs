@@ -10,7 +10,7 @@ use piecework_tls::{Verifier, parse_certificate};
 use rustls::{
     ClientConfig, SignatureScheme,
     client::{ResolvesClientCert, danger::ServerCertVerifier},
-    crypto::{self, CryptoProvider},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
@@ -42,7 +42,7 @@ impl TlsSettings {
     ///
     /// Fails if a file cannot be read or lacks the expected certificate or key.
     pub fn load(&self) -> Result<ClientConfig, Error> {
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = piecework_tls::create_provider();
         let configured = self
             .ca_files
             .iter()

@@ -129,7 +129,7 @@ pub(crate) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
     open().map_err(|cause| {
         let operation = format!("open {}", file.display());
         // SQLite calls this only an I/O error.
-        if cause.sqlite_error().is_some_and(|code| code.extended_code == SQLITE_IOERR_SHMSIZE) {
+        if cause.sqlite_extended_error_code() == Some(SQLITE_IOERR_SHMSIZE) {
             return Error::backend(&operation, "the disk is full; free some space");
         }
         Error::backend(&operation, cause)

@@ -102,7 +102,7 @@ fn copy_tree(source: &Path, destination: &Path) -> io::Result<()> {
     for entry in WalkDir::new(source).contents_first(true) {
         let entry = entry?;
         let from = entry.path();
-        let metadata = entry.metadata()?;
+        let metadata = from.symlink_metadata()?;
         let to = destination.join(from.strip_prefix(source).map_err(io::Error::other)?);
         if metadata.is_dir() {
             fs::create_dir_all(&to)?;

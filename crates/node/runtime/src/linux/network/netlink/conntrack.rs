@@ -9,10 +9,10 @@ use std::{
     net::{Ipv4Addr, SocketAddrV4},
 };
 
-use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_DUMP, NetlinkSerializable};
+use netlink_packet_core::{DefaultMessage, DefaultNla, NLA_F_NESTED, NLM_F_DUMP, Nla};
 use rustix::net::netlink::NETFILTER;
 
-use super::socket::{NetlinkSocket, find_attribute};
+use super::socket::{NetlinkSocket, find_attribute, to_io_error};
 use crate::{
     bridge_netns,
     forwarding::{Forwarding, Protocol},
@@ -30,29 +30,8 @@ const CTA_IP_V4_DST: u16 = 2;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
+/// The header of a request about IPv4 flows.
 const NFGENMSG: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
-
-/// A ctnetlink request about IPv4 flows.
-struct ConntrackRequest {
-    message_type: u16,
-    attributes: Vec<DefaultNla>,
-}
-
-impl NetlinkSerializable for ConntrackRequest {
-    fn message_type(&self) -> u16 {
-        self.message_type
-    }
-
-    fn buffer_len(&self) -> usize {
-        NFGENMSG.len() + self.attributes.as_slice().buffer_len()
-    }
-
-    fn serialize(&self, buffer: &mut [u8]) {
-        let (header, attributes) = buffer.split_at_mut(NFGENMSG.len());
-        header.copy_from_slice(&NFGENMSG);
-        self.attributes.as_slice().emit(attributes);
-    }
-}
 
 /// Deletes the translated UDP flows to endpoints that a Service has in `old` but not in `new`.
 ///
@@ -101,14 +80,14 @@ pub fn delete_address_flows(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
 /// Deletes the entries for which `select` returns the original tuple.
 fn delete_flows(select: impl Fn(&[u8]) -> Option<&[u8]>) -> io::Result<()> {
     let mut socket = bridge_netns::run(|| NetlinkSocket::open(Some(NETFILTER)))?;
-    for entry in socket.request(
-        ConntrackRequest { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() },
-        NLM_F_DUMP,
-    )? {
+    let list = DefaultMessage::new(IPCTNL_MSG_CT_GET, NFGENMSG.to_vec());
+    for entry in socket.request(list, NLM_F_DUMP)? {
         let Some(tuple) = select(&entry) else { continue };
-        let attributes = vec![DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.to_vec())];
-        match socket.request(ConntrackRequest { message_type: IPCTNL_MSG_CT_DELETE, attributes }, 0)
-        {
+        let mut payload = NFGENMSG.to_vec();
+        DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.to_vec())
+            .emit(&mut payload)
+            .map_err(to_io_error)?;
+        match socket.request(DefaultMessage::new(IPCTNL_MSG_CT_DELETE, payload), 0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }

@@ -9,7 +9,7 @@ mod socket;
 
 use std::{io, net::Ipv4Addr, os::fd::RawFd};
 
-use netlink_packet_core::{Emitable, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage as Request,
     address::{AddressAttribute, AddressMessage},
@@ -29,6 +29,9 @@ use crate::{
 
 /// Marks the routes to other nodes' Pods. The number is unassigned in iproute2's `rt_protos`.
 const POD_ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(112);
+
+/// The size of `struct rtmsg`, which precedes the attributes of a route.
+const ROUTE_HEADER_BYTES: usize = 12;
 
 /// A MAC address.
 pub type HardwareAddress = [u8; 6];
@@ -90,7 +93,7 @@ impl Netlink {
         peer.attributes.extend(queues.clone());
         let info = vec![
             LinkInfo::Kind(InfoKind::Veth),
-            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+            LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)])),
         ];
         let mut link = build_link_by_name(
             outer,
@@ -166,7 +169,7 @@ impl Netlink {
         gateway: Ipv4Addr,
     ) -> io::Result<()> {
         let mut message = build_route(destination, gateway, RouteProtocol::Boot);
-        message.header.flags = RouteFlags::Onlink;
+        message.header.flags = RouteFlags::OnLink;
         message.attributes.push(RouteAttribute::Oif(index));
         ignore_errno(libc::EEXIST, self.create(Request::NewRoute(message)))
     }
@@ -275,7 +278,7 @@ fn parse_pod_route(payload: &[u8]) -> Option<PodRoute> {
     {
         return None;
     }
-    let attributes = payload.get(header.buffer_len()..)?;
+    let attributes = payload.get(ROUTE_HEADER_BYTES..)?;
     let address =
         |kind| <[u8; 4]>::try_from(find_attribute(attributes, kind)?).ok().map(Ipv4Addr::from);
     let pods = AddressRange::new(address(libc::RTA_DST)?, header.destination_prefix_length)?;
@@ -284,7 +287,7 @@ fn parse_pod_route(payload: &[u8]) -> Option<PodRoute> {
 
 #[cfg(test)]
 mod tests {
-    use netlink_packet_core::DefaultNla;
+    use netlink_packet_core::{DefaultNla, Emitable};
 
     use super::*;
 
@@ -300,8 +303,8 @@ mod tests {
             message
                 .attributes
                 .insert(0, RouteAttribute::Other(DefaultNla::new(libc::RTA_CACHEINFO, vec![0; 3])));
-            let mut payload = vec![0; message.buffer_len()];
-            message.emit(&mut payload);
+            let mut payload = Vec::new();
+            message.emit(&mut payload).unwrap();
             assert_eq!(parse_pod_route(&payload), expected);
         }
     }

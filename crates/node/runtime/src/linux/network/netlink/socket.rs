@@ -1,11 +1,10 @@
 //! A blocking netlink socket that exchanges requests and responses with the kernel.
 
-use std::{io, os::fd::OwnedFd};
+use std::{error::Error, io, os::fd::OwnedFd};
 
 use netlink_packet_core::{
-    DecodeError, ErrorBuffer, NLA_HEADER_SIZE, NLM_F_ACK, NLM_F_REQUEST, NLMSG_ALIGNTO, NLMSG_DONE,
-    NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
-    NlasIterator,
+    Emitable, ErrorBuffer, NLM_F_ACK, NLM_F_REQUEST, NetlinkBuffer, NetlinkHeader, NetlinkMessage,
+    NetlinkMessagePayload, NetlinkPayload, NlasIterator,
 };
 use rustix::{
     io::retry_on_intr,
@@ -17,6 +16,8 @@ use rustix::{
 
 /// The kernel splits dumps into datagrams of at most this size.
 const MAX_DATAGRAM_BYTES: usize = 32 * 1024;
+/// `NLMSG_ALIGNTO` in linux/netlink.h.
+const MESSAGE_ALIGNMENT: usize = 4;
 
 /// A socket that stays in the network namespace in which it was opened.
 pub struct NetlinkSocket {
@@ -41,17 +42,15 @@ impl NetlinkSocket {
     /// Sends a request and returns the unparsed payloads of its responses.
     pub fn request(
         &mut self,
-        request: impl NetlinkSerializable,
+        request: impl NetlinkMessagePayload,
         flags: u16,
     ) -> io::Result<Vec<Vec<u8>>> {
         self.sequence += 1;
-        let mut message =
-            NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(request));
-        message.header.flags = flags | NLM_F_REQUEST | NLM_F_ACK;
-        message.header.sequence_number = self.sequence;
-        message.finalize();
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
+        let header = NetlinkHeader::new(flags | NLM_F_REQUEST | NLM_F_ACK, self.sequence, 0);
+        let mut bytes = Vec::new();
+        NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request))
+            .emit(&mut bytes)
+            .map_err(to_io_error)?;
         send(&self.fd, &bytes, SendFlags::empty())?;
         self.receive_responses()
     }
@@ -65,22 +64,21 @@ impl NetlinkSocket {
                 retry_on_intr(|| recv(&self.fd, &mut buffer[..], RecvFlags::empty()))?;
             let mut rest = &buffer[..length];
             while !rest.is_empty() {
-                let message = NetlinkBuffer::new_checked(rest).map_err(to_io_error)?;
+                let message = NetlinkBuffer::new(rest).map_err(to_io_error)?;
                 rest = rest
-                    .get((message.length() as usize).next_multiple_of(NLMSG_ALIGNTO.into())..)
+                    .get((message.length() as usize).next_multiple_of(MESSAGE_ALIGNMENT)..)
                     .unwrap_or_default();
                 if message.sequence_number() != self.sequence {
                     continue;
                 }
-                match message.message_type() {
-                    NLMSG_DONE => return Ok(responses),
-                    NLMSG_ERROR => {
-                        let code = ErrorBuffer::new_checked(message.payload())
-                            .map_err(to_io_error)?
-                            .code();
-                        return code.map_or(Ok(responses), |code| {
-                            Err(io::Error::from_raw_os_error(-code.get()))
-                        });
+                match i32::from(message.message_type()) {
+                    libc::NLMSG_DONE => return Ok(responses),
+                    libc::NLMSG_ERROR => {
+                        let error = ErrorBuffer::new(message.payload(), message.flags());
+                        return match error.map_err(to_io_error)?.code() {
+                            0 => Ok(responses),
+                            code => Err(io::Error::from_raw_os_error(-code)),
+                        };
                     }
                     _ => responses.push(message.payload().to_vec()),
                 }
@@ -91,14 +89,13 @@ impl NetlinkSocket {
 
 /// Returns the value of the first attribute of type `kind`, without decoding any other.
 pub fn find_attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    let attribute = NlasIterator::new(attributes)
-        .map_while(Result::ok)
-        .find(|attribute| attribute.kind() == kind)?;
-    let length = usize::from(attribute.length());
-    attribute.into_inner().get(NLA_HEADER_SIZE..length)
+    NlasIterator::new(attributes)
+        .ok()?
+        .find(|attribute| attribute.kind_bare() == kind)
+        .map(|attribute| attribute.value())
 }
 
-/// Converts a decoding error to `InvalidData`.
-pub fn to_io_error(error: DecodeError) -> io::Error {
+/// Converts an encoding or decoding error to `InvalidData`.
+pub fn to_io_error(error: impl Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
