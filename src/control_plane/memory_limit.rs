@@ -32,25 +32,23 @@ pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
         last_sample.take_if(|(sampled_at, _)| sampled_at.elapsed() >= SAMPLE_INTERVAL);
         let used = last_sample.get_or_insert_with(|| (Instant::now(), read_used_bytes())).1;
         if used >= bytes {
-            request_purge();
+            purge();
         }
         used
     };
     Some(MemoryLimit { bytes, usage: Box::new(used) })
 }
 
-/// Prompts mimalloc to return freed pages to the kernel, at most once per [`PURGE_INTERVAL`].
+/// Makes mimalloc return freed pages to the kernel, at most once per [`PURGE_INTERVAL`].
 ///
 /// mimalloc has no background thread, and rejecting requests may never make it purge, so deleted
-/// objects would keep counting against the limit. It does purge when a thread that has allocated
-/// exits.
-fn request_purge() {
+/// objects would keep counting against the limit.
+fn purge() {
     static LAST_PURGE: Mutex<Option<Instant>> = Mutex::new(None);
     let mut last_purge = LAST_PURGE.lock();
     if last_purge.is_none_or(|time| time.elapsed() >= PURGE_INTERVAL) {
         *last_purge = Some(Instant::now());
-        // If the thread cannot start, a later request tries again.
-        let _ = std::thread::Builder::new().spawn(|| drop(std::hint::black_box(Box::new(0_u8))));
+        mimalloc::collect(true);
     }
 }
 
@@ -65,4 +63,28 @@ fn read_used_bytes() -> usize {
     let status = Status::from_read(read(Path::new("/proc/self/status")).as_bytes());
     status.map_or(0, |status| status.rssanon.unwrap_or(0) + status.vmswap.unwrap_or(0)) as usize
         * 1024
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    #[global_allocator]
+    static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+    #[tokio::test]
+    async fn freed_memory_stops_counting_against_the_limit() {
+        let limit = resolve(Some(read_used_bytes() + (256 << 20))).unwrap();
+        let objects = std::hint::black_box(vec![vec![1_u8; 64 << 10]; 8 << 10]);
+        assert!((limit.usage)() >= limit.bytes);
+        drop(objects);
+        let recovery = async {
+            while (limit.usage)() >= limit.bytes {
+                sleep(SAMPLE_INTERVAL).await;
+            }
+        };
+        timeout(Duration::from_secs(30), recovery).await.unwrap();
+    }
 }

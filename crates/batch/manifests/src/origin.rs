@@ -112,11 +112,11 @@ fn index_lines(text: &str) -> BTreeMap<String, usize> {
     let mut open: Vec<(String, NextNode)> = Vec::new();
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let (scalar, child) = match &event {
-            Event::Scalar { value: text, .. } => (&**text, None),
-            Event::Alias { .. } => ("*", None),
-            Event::SequenceStart { .. } => ("?", Some(NextNode::Item(0))),
-            Event::MappingStart { .. } => ("?", Some(NextNode::Key)),
-            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
+            Event::Scalar(text, ..) => (&**text, None),
+            Event::Alias(_) => ("*", None),
+            Event::SequenceStart(..) => ("?", Some(NextNode::Item(0))),
+            Event::MappingStart(..) => ("?", Some(NextNode::Key)),
+            Event::SequenceEnd | Event::MappingEnd => {
                 open.pop();
                 continue;
             }

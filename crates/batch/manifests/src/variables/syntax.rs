@@ -140,9 +140,7 @@ pub fn list_unquoted(masked: &str) -> Vec<String> {
     }
     let events = Parser::new_from_str(masked).map_while(Result::ok);
     Vec::from_iter(events.filter_map(|(event, _)| match event {
-        Event::Scalar { value: text, style: ScalarStyle::Plain { .. }, .. }
-            if text.starts_with(MASKS) =>
-        {
+        Event::Scalar(text, ScalarStyle::Plain, ..) if text.starts_with(MASKS) => {
             Some(translate(&text, MASKS, INDICATORS))
         }
         _ => None,

@@ -14,7 +14,7 @@ pub(crate) fn describe(document: &str) -> Vec<String> {
     while let Some((event, _)) = events.next().filter(|_| messages.len() < MAX_REPORTED_FIELDS) {
         if let Some(Some((keys, is_key))) = parents.last_mut().filter(|_| event.is_node()) {
             *is_key = !*is_key;
-            if let Event::Scalar { value: key, .. } = &event
+            if let Event::Scalar(key, ..) = &event
                 && *is_key
                 && !keys.insert(key.to_string())
                 && let Some((_, value)) = events.peek()
@@ -24,9 +24,9 @@ pub(crate) fn describe(document: &str) -> Vec<String> {
             }
         }
         match event {
-            Event::MappingStart { .. } => parents.push(Some(Default::default())),
-            Event::SequenceStart { .. } => parents.push(None),
-            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => drop(parents.pop()),
+            Event::MappingStart(..) => parents.push(Some(Default::default())),
+            Event::SequenceStart(..) => parents.push(None),
+            Event::MappingEnd | Event::SequenceEnd => drop(parents.pop()),
             _ => {}
         }
     }
