@@ -54,6 +54,9 @@ static INHERITED_OPEN_FILES: OnceLock<(u64, u64)> = OnceLock::new();
 /// transfer on Kubernetes and the probe process of `doctor` start the same way.
 #[must_use]
 pub fn bootstrap() -> Option<ExitCode> {
+    // mimalloc's `no_thp` feature has disabled transparent huge pages for the whole process. The
+    // commands that the item runner starts would inherit that.
+    let _ = prctl::set_thp_disable(false);
     let arguments: Vec<_> = std::env::args_os().collect();
     if let Some(code) = piecework_runtime::shim::dispatch(&arguments)
         .or_else(|| piecework_runner::dispatch(&arguments))
@@ -66,8 +69,7 @@ pub fn bootstrap() -> Option<ExitCode> {
         return Some(code);
     }
     piecework_store::embedded::prevent_sparse_files();
-    // Partly used huge pages inflate an idle server. mimalloc's `no_thp` feature does not cover
-    // hosts where they are set to `always`. The shim enables them again for containers.
+    // Partly used huge pages inflate an idle server. The shim enables them again for containers.
     let _ = prctl::set_thp_disable(true);
     // `console` lets CLICOLOR_FORCE override NO_COLOR.
     if logging::is_color_disabled() {

@@ -117,6 +117,18 @@ fn shared_memory_follows_the_memory_limit(account: Account) {
 }
 
 #[host_test(Root)]
+fn items_may_use_transparent_huge_pages() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        expected=$(grep THP_enabled /proc/self/status)
+        for place in '--image busybox' --host; do
+            piecework run $place --array 1-2 --batch 2 -- grep -xF "$expected" /proc/self/status
+        done
+        "#,
+    );
+}
+
+#[host_test(Root)]
 fn missing_program_stops_the_sweep() {
     Shell::with_busybox(Account::Root).check(
         r#"
