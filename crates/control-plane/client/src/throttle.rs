@@ -77,7 +77,6 @@ pub fn is_watch(request: &Request<Body>) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-
     use bytes::Bytes;
     use futures::future::join_all;
     use http_body::Frame;
