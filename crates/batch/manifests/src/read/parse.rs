@@ -201,6 +201,22 @@ mod tests {
     }
 
     #[test]
+    fn reads_unquoted_numbers_as_kubectl_does() {
+        use serde_json::json;
+        for (text, expected) in [
+            ("0644", json!(420)),
+            ("1e3", json!(1000)),
+            ("08", json!(8)),
+            ("100000000000000000000000", json!(1e23)),
+            ("0x1234567890abcdef1234", json!("0x1234567890abcdef1234")),
+        ] {
+            let manifest =
+                format!("{{apiVersion: v1, kind: Pod, metadata: {{name: a}}, x1: {text}}}");
+            assert_eq!(parse(&manifest).unwrap()[0]["x1"], expected, "{text}");
+        }
+    }
+
+    #[test]
     fn parses_supported_formats() {
         let job = "apiVersion: batch/v1\nkind: Job\nmetadata:\n  name: a\n";
         for (name, text, expected) in [
