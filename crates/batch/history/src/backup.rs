@@ -91,7 +91,7 @@ pub fn backup_content(root: &Path, file: &Path) -> Result<()> {
     // In this order, so that no tag is newer than the copy of the blobs.
     for kind in ["tags", "holds", "blobs"] {
         for entry in walkdir::WalkDir::new(root) {
-            let entry = entry.map_err(io::Error::from)?;
+            let entry = entry.map_err(piecework_fs::convert_walk_error)?;
             let path = entry.path();
             let name = path.strip_prefix(root).unwrap_or(path).to_string_lossy();
             let is_whole_file = entry.file_type().is_file() && !name.contains('#');

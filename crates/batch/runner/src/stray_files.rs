@@ -91,7 +91,7 @@ impl<'a> ParentSnapshot<'a> {
         let target = tempfile::Builder::new().prefix("rescued-").tempdir_in(self.directory)?.keep();
         for path in paths {
             for entry in walkdir::WalkDir::new(path).follow_root_links(false) {
-                let entry = entry?;
+                let entry = entry.map_err(piecework_fs::convert_walk_error)?;
                 let copy = target.join(entry.path().strip_prefix("/").unwrap_or(entry.path()));
                 fs::create_dir_all(copy.parent().unwrap_or(&target))?;
                 if entry.file_type().is_symlink() {

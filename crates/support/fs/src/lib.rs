@@ -28,7 +28,9 @@ mod btrfs;
 mod network;
 pub mod private;
 mod remove;
+mod walk;
 
 pub use atomic::{Durability, write_atomic};
 pub use network::{has_global_locks, is_network_directory, is_network_file};
 pub use remove::{remove_own_tree, remove_tree};
+pub use walk::convert_walk_error;

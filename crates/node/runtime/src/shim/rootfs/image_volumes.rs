@@ -100,7 +100,7 @@ fn copy_tree(source: &Path, destination: &Path) -> io::Result<()> {
     let mut hard_links: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
     // A directory's times and default ACL must be set after its entries exist.
     for entry in WalkDir::new(source).contents_first(true) {
-        let entry = entry?;
+        let entry = entry.map_err(piecework_fs::convert_walk_error)?;
         let from = entry.path();
         let metadata = from.symlink_metadata()?;
         let to = destination.join(from.strip_prefix(source).map_err(io::Error::other)?);
