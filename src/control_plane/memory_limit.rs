@@ -67,24 +67,22 @@ fn read_used_bytes() -> usize {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::{sleep, timeout};
-
     use super::*;
 
     #[global_allocator]
     static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn freed_memory_stops_counting_against_the_limit() {
         let limit = resolve(Some(read_used_bytes() + (256 << 20))).unwrap();
         let objects = std::hint::black_box(vec![vec![1_u8; 64 << 10]; 8 << 10]);
         assert!((limit.usage)() >= limit.bytes);
         drop(objects);
-        let recovery = async {
-            while (limit.usage)() >= limit.bytes {
-                sleep(SAMPLE_INTERVAL).await;
-            }
-        };
-        timeout(Duration::from_secs(30), recovery).await.unwrap();
+        // The next sample starts the purge, and the one after it sees it.
+        for _ in 0..2 {
+            tokio::time::advance(PURGE_INTERVAL).await;
+            (limit.usage)();
+        }
+        assert!((limit.usage)() < limit.bytes);
     }
 }
