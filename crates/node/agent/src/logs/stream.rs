@@ -149,18 +149,19 @@ impl LogReader<'_> {
         let mut sending = std::pin::pin!(self.output.send(Ok(chunk.into())));
         let Some(budget) = self.budget else { return Ok(sending.await.is_ok()) };
         let stall_deadline = Instant::now() + LOG_STALL_TIMEOUT;
+        // This outlives each iteration, so that a notification during a scan is not lost.
+        let mut preempted = std::pin::pin!(async {
+            sleep_until(stall_deadline).await;
+            budget.exhausted.notified().await;
+        });
         loop {
-            let preempted = async {
-                sleep_until(stall_deadline).await;
-                budget.exhausted.notified().await;
-            };
             let changed = async {
                 sleep_until(self.next_scan).await;
                 self.watch.changed().await
             };
             tokio::select! {
                 biased;
-                () = preempted => break,
+                () = &mut preempted => break,
                 result = changed => result?,
                 sent = &mut sending => return Ok(sent.is_ok()),
             }
