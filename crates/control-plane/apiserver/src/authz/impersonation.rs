@@ -188,7 +188,7 @@ mod tests {
         for (sent, expected) in cases {
             let mut headers = HeaderMap::new();
             for (name, value) in *sent {
-                headers.append(*name, value.parse().unwrap());
+                headers.append(*name, value.as_bytes().try_into().unwrap());
             }
             let actual = match parse_headers(&headers) {
                 Ok(None) => Ok(String::new()),

@@ -187,7 +187,7 @@ fn build_request(
     let mut overridden = std::collections::HashSet::new();
     for header in action.http_headers.iter().flatten() {
         let name = HeaderName::try_from(header.name.as_str())?;
-        let value = HeaderValue::try_from(header.value.as_str())?;
+        let value = HeaderValue::from_bytes(header.value.as_bytes())?;
         // The Pod's headers override the defaults and may repeat.
         if overridden.contains(&name) {
             headers.try_append(name, value)?;
@@ -266,7 +266,7 @@ mod tests {
             "httpHeaders": [
                 {"name": "Host", "value": "example.com"},
                 {"name": "X-A", "value": "1"},
-                {"name": "x-a", "value": "2"},
+                {"name": "x-a", "value": "é"},
                 {"name": "User-Agent", "value": ""}
             ],
         }))

@@ -189,7 +189,8 @@ fn parse_settings(table: toml::Value, directory: &Path) -> Result<HostSettings, 
     let mut headers = HeaderMap::new();
     for (name, values) in &table.header {
         for value in values.as_slice() {
-            let header = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+            let header =
+                HeaderName::try_from(name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
             let (name, value) = header.ok_or_else(|| format!("invalid header {name:?}"))?;
             headers.append(name, value);
         }
