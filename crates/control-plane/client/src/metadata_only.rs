@@ -130,7 +130,7 @@ pub async fn delete<K: Resource + Clone>(
     parameters: &DeleteParams,
 ) -> Result<(), Error> {
     let mut request = kube::core::Request::new(api.resource_url())
-        .delete(&escape(name), parameters)
+        .delete(name, parameters)
         .map_err(Error::BuildRequest)?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(ACCEPT_METADATA));
     api.raw.send(request).await.map(drop)
@@ -160,7 +160,7 @@ where
     if !is_conflict(&error) {
         return Err(error);
     }
-    match api.get_metadata_opt(&escape(name)).await? {
+    match api.get_metadata_opt(name).await? {
         Some(current) if current.metadata.uid.as_deref() == Some(uid) => Err(error),
         _ => Ok(()),
     }

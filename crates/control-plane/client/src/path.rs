@@ -15,6 +15,8 @@ const MAX_NAME_BYTES: usize = 16 << 10;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Percent-encodes one path segment or query value. Slashes are encoded too.
+///
+/// [`Api`] and `kube::core::Request` encode the names of objects themselves.
 pub fn escape(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
@@ -48,17 +50,12 @@ fn format_collection_path(api_version: &str, scope: &str, plural: &str) -> Strin
 /// A crafted name could reach another path with this client's permissions, because servers decode
 /// escaped slashes. Such names return `None` without a request.
 pub async fn find<K: Clone + Codec + Debug>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
-    match escape_name(name) {
-        Some(name) => api.get_opt(&name).await,
-        None => Ok(None),
-    }
+    if is_possible_name(name) { api.get_opt(name).await } else { Ok(None) }
 }
 
-/// Escapes an untrusted name, or returns `None` if no object can have it. See [`find`].
-pub fn escape_name(name: &str) -> Option<String> {
-    let is_invalid =
-        matches!(name, "" | "." | "..") || name.contains(['/', '%']) || name.len() > MAX_NAME_BYTES;
-    (!is_invalid).then(|| escape(name))
+/// Returns whether an object can have this untrusted name. See [`find`].
+pub fn is_possible_name(name: &str) -> bool {
+    !matches!(name, "" | "." | "..") && !name.contains(['/', '%']) && name.len() <= MAX_NAME_BYTES
 }
 
 #[cfg(test)]
@@ -78,7 +75,7 @@ mod tests {
         let pods: Api<Pod> = Api::namespaced(kube::Client::new(echo, "n"), "n");
         for (name, expected) in [
             ("p", Some("p")),
-            ("?watch=true", Some("%3Fwatch%3Dtrue")),
+            ("?watch=true", Some("%3Fwatch=true")),
             ("p/log", None),
             ("p%2Flog", None),
             ("..", None),

@@ -130,6 +130,14 @@ impl<K: Codec + Clone> Api<K> {
         self.to_metadata_api().get_opt(name).await
     }
 
+    /// Gets a subresource such as `scale`, or `None` if the object does not exist.
+    pub async fn get_subresource_opt(&self, subresource: &str, name: &str) -> Result<Option<K>> {
+        match self.fetch(self.raw.request.get_subresource(subresource, name)).await {
+            Err(error) if is_not_found(&error) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
     /// Lists objects.
     ///
     /// # Errors

@@ -13,7 +13,6 @@ use piecework_client::{
     informer::{Cache, Delta, object_key},
     metadata_only,
     patch::{Patch, is_conflict},
-    path::escape,
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
@@ -117,7 +116,7 @@ impl DefinitionController {
             }
             CleanupStep::DeleteObjects(objects) => {
                 // The definition may have been force-deleted and recreated before the list.
-                let current = self.api.get_metadata_opt(&escape(&target.name)).await?;
+                let current = self.api.get_metadata_opt(&target.name).await?;
                 if let Some(kind) = &kind
                     && current.is_some_and(|found| found.metadata.uid == definition.metadata.uid)
                 {

@@ -31,7 +31,7 @@ use piecework_client::{
     informer::{Cache, Delta, object_key},
     metadata_only,
     patch::Patch,
-    path::escape_name,
+    path::is_possible_name,
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_fairness::flow_id;
@@ -340,9 +340,11 @@ impl GarbageCollector {
         namespace: Option<&str>,
         name: &str,
     ) -> Result<Option<ObjectMeta>, kube::Error> {
-        let Some(name) = escape_name(name) else { return Ok(None) };
+        if !is_possible_name(name) {
+            return Ok(None);
+        }
         let api = kind.api(&self.client, namespace).to_metadata_api();
-        match kind.read(api.get(&name)).await {
+        match kind.read(api.get(name)).await {
             Err(error) if kind.is_object_missing(&error) => Ok(None),
             result => result.map(|object| Some(object.metadata)),
         }

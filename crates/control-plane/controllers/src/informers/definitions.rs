@@ -9,7 +9,6 @@ use kube::{
 use piecework_client::{
     Api,
     informer::{Cache, decoding},
-    path::escape,
 };
 use piecework_json::Projection::{self, All, AllBut, Nothing, Only};
 
@@ -53,7 +52,7 @@ pub async fn fetch_kinds(
             }
             _ => {
                 let request = Request::new(api.resource_url())
-                    .get(&escape(name), &GetParams::default())
+                    .get(name, &GetParams::default())
                     .map_err(Error::BuildRequest)?;
                 let text = client.request_text(request).await?;
                 ServedKind::from_definition(&decode(&text).map_err(Error::SerdeError)?)

@@ -161,7 +161,7 @@ impl DependencyResolver {
         let named = if let Some(job) = existing {
             Execution::from_job(&job)
         } else {
-            let request = records.get(&path::escape(name), &GetParams::default());
+            let request = records.get(name, &GetParams::default());
             match self
                 .client
                 .request::<JobRecord>(request.map_err(kube::Error::BuildRequest)?)

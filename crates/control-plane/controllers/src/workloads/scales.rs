@@ -13,7 +13,7 @@ use kube::Client;
 use piecework_api::owner::GroupKind;
 use piecework_client::{
     informer::{Cache, Delta},
-    path::escape_name,
+    path::is_possible_name,
 };
 use piecework_reconcile::{
     disruption::{WorkloadScale, explain_missing_scale},
@@ -107,10 +107,11 @@ impl ScaleFinder {
     ) -> Result<WorkloadScale, String> {
         let kind = self.find_scalable_kind(owner)?;
         let missing = format!("{} {:?} no longer exists", owner.kind, owner.name);
-        let Some(name) = escape_name(&owner.name) else { return Err(missing) };
+        if !is_possible_name(&owner.name) {
+            return Err(missing);
+        }
         let api = kind.api(client, Some(namespace));
-        let path = format!("{name}/scale");
-        match kind.read(api.get_opt(&path)).await {
+        match kind.read(api.get_subresource_opt("scale", &owner.name)).await {
             Ok(Some(scale)) if ownership::uid(&scale.metadata) == owner.uid => {
                 let replicas = scale.data["spec"]["replicas"].as_i64().unwrap_or(0);
                 let replicas = i32::try_from(replicas).unwrap_or(i32::MAX);
