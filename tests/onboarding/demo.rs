@@ -130,7 +130,7 @@ fn setup_continues_without_the_tools_of_tests_except_in_ci() {
     for (ci, succeeds, message) in
         [("CI=", true, "tests that need these are skipped"), ("CI=true", false, "cannot continue")]
     {
-        let output = checkout.run(&[ci, "scripts/setup", "run", "test", "ui", "browser"]);
+        let output = checkout.run(&[ci, "scripts/setup", "run", "test", "browser"]);
         let report = text(&output);
         assert_eq!(output.status.success(), succeeds, "{report}");
         assert!(report.contains(" etcd-server ") && report.contains(message), "{report}");

@@ -120,9 +120,10 @@ fn shared_memory_follows_the_memory_limit(account: Account) {
 fn items_may_use_transparent_huge_pages() {
     Shell::with_busybox(Account::Root).check(
         r#"
-        expected=$(grep THP_enabled /proc/self/status)
+        [ -d /sys/kernel/mm/transparent_hugepage ] && expected=1 || expected=0
         for place in '--image busybox' --host; do
-            piecework run $place --array 1-2 --batch 2 -- grep -xF "$expected" /proc/self/status
+            piecework run $place --array 1-2 --batch 2 -- \
+                grep -x "THP_enabled:.$expected" /proc/self/status
         done
         "#,
     );
