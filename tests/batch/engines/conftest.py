@@ -52,8 +52,10 @@ class Queue:
     def start_server(self):
         command = [find_binary(), "server", "--listen=127.0.0.1:0", "--allow-host-processes"]
         self.server = subprocess.Popen(
-            command, env={**self.environment, "CUDA_VISIBLE_DEVICES": "0,1"}
+            command, env={**self.environment, "CUDA_VISIBLE_DEVICES": "0,1"}, stdout=subprocess.PIPE
         )
+        # An earlier call would start a personal server, which competes with this one.
+        assert self.server.stdout.readline().startswith(b"ready: ")
         self.wait_until(lambda: " Ready " in self.call("get", "nodes").stdout)
 
     def call(self, *arguments):
