@@ -93,7 +93,7 @@ check_reboot_cases() {
   grep '"reason": "TerminationByKubelet"' <<< "$pods"
   expect "init container reran" prepared "$(piecework logs job/init-after-reboot -c main)"
   # The server exited cleanly, before TimeoutStopSec.
-  journalctl -b -1 -u piecework-server | sed -n '/the host is shutting down/,$p' |
+  journalctl -b -1 -u piecework-server | sed -n '/the node is shutting down/,$p' |
     grep 'Deactivated successfully'
 }
 
