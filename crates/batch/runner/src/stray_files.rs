@@ -49,8 +49,11 @@ impl<'a> ParentSnapshot<'a> {
             let is_hidden = path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."));
             let is_result =
                 self.was_moved(path) || !(is_hidden || path.parent().is_some_and(is_scratch));
-            let mut contents =
-                walkdir::WalkDir::new(path).follow_root_links(false).into_iter().flatten();
+            let mut contents = walkdir::WalkDir::new(path)
+                .follow_root_links(false)
+                .max_open(crate::moved_files::MAX_OPEN_DIRECTORIES)
+                .into_iter()
+                .flatten();
             let may_be_result = !is_hidden
                 && (path.parent() == self.directory.parent()
                     || contents.any(|entry| self.was_moved(entry.path())));

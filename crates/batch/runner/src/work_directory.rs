@@ -362,7 +362,9 @@ impl<'a> WorkDirectory<'a> {
         };
         // Resolve symbolic links, because `pristine` is keyed by real paths.
         let resolved = top.canonicalize().ok().filter(|real| real.starts_with(self.path));
-        let entries = WalkDir::new(resolved.unwrap_or(top)).into_iter();
+        let entries = WalkDir::new(resolved.unwrap_or(top))
+            .max_open(crate::moved_files::MAX_OPEN_DIRECTORIES)
+            .into_iter();
         let candidates = entries
             .filter_entry(|entry| entry.depth() == 0 || !stray_files::is_cache(entry.path()))
             .flatten();
