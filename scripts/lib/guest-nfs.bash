@@ -9,7 +9,7 @@ on() {
 mount_homes() {
   mkdir -p /homes/{server,a,b}
   chown nobody /homes/server
-  start_nfs_server '/homes/server 127.0.0.0/8(rw,no_subtree_check)'
+  add_nfs_export '/homes/server 127.0.0.0/8(rw,no_subtree_check)'
   # With different versions, the mounts share neither caches nor a client ID.
   mount -t nfs -o vers=4.2,nosharecache 127.0.0.1:/homes/server /homes/a
   mount -t nfs -o vers=4.1,nosharecache 127.0.0.2:/homes/server /homes/b

@@ -34,7 +34,7 @@ check_nfs() {
   local export='nfs: {server: 127.0.0.1, path: /exports}'
   mkdir -p /exports
   echo precious > /exports/kept
-  start_nfs_server '/exports 127.0.0.0/8(rw,no_root_squash,no_subtree_check)'
+  add_nfs_export '/exports 127.0.0.0/8(rw,no_root_squash,no_subtree_check)'
   complete_job inline "$export" 'echo written > /data/file' 'subPath: part'
   expect "write below a subPath" written "$(cat /exports/part/file)"
   complete_job read-only 'nfs: {server: localhost, path: /exports, readOnly: true}' \

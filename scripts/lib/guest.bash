@@ -35,14 +35,12 @@ install_server() {
   piecework image import busybox
 }
 
-start_nfs_server() { # start_nfs_server EXPORT
+# The NFS server starts at boot, and must not be restarted. After a restart, nfsdcld of nfs-utils
+# 2.8.3 can log a broken pipe without end. Without nfsdcld, a client's first mount takes over 30 s.
+add_nfs_export() { # add_nfs_export EXPORT
+  systemctl start nfs-server
   echo "$1" >> /etc/exports
-  # Appends, because a mount can hang if mountd restarts without Debian's manage-gids.
-  printf '[nfsd]\ngrace-time=10\nlease-time=10\n' >> /etc/nfs.conf
-  systemctl restart nfs-server
-  # After the restart, nfsdcld can log a broken pipe without end, which starves an emulated machine.
-  # It only lets clients reclaim their state after another restart.
-  systemctl stop nfsdcld
+  exportfs -r
 }
 
 check_service() {
