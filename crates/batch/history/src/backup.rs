@@ -90,7 +90,7 @@ pub fn backup_content(root: &Path, file: &Path) -> Result<()> {
     let target = begin_table(file, CONTENT)?;
     // In this order, so that no tag is newer than the copy of the blobs.
     for kind in ["tags", "holds", "blobs"] {
-        for entry in walkdir::WalkDir::new(root) {
+        for entry in piecework_fs::walk_tree(root) {
             let entry = entry.map_err(piecework_fs::convert_walk_error)?;
             let path = entry.path();
             let name = path.strip_prefix(root).unwrap_or(path).to_string_lossy();

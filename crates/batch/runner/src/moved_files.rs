@@ -11,12 +11,8 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use piecework_fs::walk_tree;
 use piecework_runtime::ContainerSpec;
-use walkdir::WalkDir;
-
-/// Bounds the descriptors of a scan. Otherwise it would skip what lies deeper than the limit on
-/// open files.
-pub(crate) const MAX_OPEN_DIRECTORIES: usize = 10;
 
 /// How many entries are recorded under one path, so that a large data set delays no Pod.
 const MAX_RECORDED_ENTRIES: usize = 2000;
@@ -113,10 +109,9 @@ impl<'a> CallerFiles<'a> {
 }
 
 fn list_files(root: &Path) -> impl Iterator<Item = (Fingerprint, PathBuf)> {
-    (WalkDir::new(root).max_open(MAX_OPEN_DIRECTORIES).same_file_system(true).into_iter().flatten())
-        .filter_map(|entry| {
-            Some((compute_fingerprint(&entry.path().symlink_metadata().ok()?)?, entry.into_path()))
-        })
+    walk_tree(root).same_file_system(true).into_iter().flatten().filter_map(|entry| {
+        Some((compute_fingerprint(&entry.path().symlink_metadata().ok()?)?, entry.into_path()))
+    })
 }
 
 /// Returns whether `copy` may be a copy of `kept`, a file that is still in the caller's directory.

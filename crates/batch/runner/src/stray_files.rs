@@ -49,11 +49,8 @@ impl<'a> ParentSnapshot<'a> {
             let is_hidden = path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."));
             let is_result =
                 self.was_moved(path) || !(is_hidden || path.parent().is_some_and(is_scratch));
-            let mut contents = walkdir::WalkDir::new(path)
-                .follow_root_links(false)
-                .max_open(crate::moved_files::MAX_OPEN_DIRECTORIES)
-                .into_iter()
-                .flatten();
+            let mut contents =
+                piecework_fs::walk_tree(path).follow_root_links(false).into_iter().flatten();
             let may_be_result = !is_hidden
                 && (path.parent() == self.directory.parent()
                     || contents.any(|entry| self.was_moved(entry.path())));
@@ -93,7 +90,7 @@ impl<'a> ParentSnapshot<'a> {
     fn copy_all(&self, paths: &[&PathBuf]) -> io::Result<PathBuf> {
         let target = tempfile::Builder::new().prefix("rescued-").tempdir_in(self.directory)?.keep();
         for path in paths {
-            for entry in walkdir::WalkDir::new(path).follow_root_links(false) {
+            for entry in piecework_fs::walk_tree(path).follow_root_links(false) {
                 let entry = entry.map_err(piecework_fs::convert_walk_error)?;
                 let copy = target.join(entry.path().strip_prefix("/").unwrap_or(entry.path()));
                 fs::create_dir_all(copy.parent().unwrap_or(&target))?;

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use piecework_fs::remove_own_tree;
+use piecework_fs::{remove_own_tree, walk_tree};
 use piecework_runtime::{full_disk, host::process::boot_id};
 use piecework_snapshot::{
     Bundle, Kind, Matches, Patterns, Stamp, relocation::Relocation, set_attributes,
@@ -25,7 +25,7 @@ use rustix::{
     process::geteuid,
     time::{ClockId, clock_gettime},
 };
-use walkdir::{DirEntry, WalkDir};
+use walkdir::DirEntry;
 
 use crate::{
     add_path,
@@ -295,7 +295,7 @@ impl<'a> WorkDirectory<'a> {
 
     /// Fails an item that wrote to `..`, from where no pattern can collect.
     fn check_parent(&self) -> Option<Incident> {
-        let mut entries = WalkDir::new(self.parent).min_depth(1).max_depth(1).into_iter().flatten();
+        let mut entries = walk_tree(self.parent).min_depth(1).max_depth(1).into_iter().flatten();
         let stray = entries
             .find(|entry| entry.path() != self.path && !stray_files::is_cache(entry.path()))?;
         let message = format!(
@@ -362,9 +362,7 @@ impl<'a> WorkDirectory<'a> {
         };
         // Resolve symbolic links, because `pristine` is keyed by real paths.
         let resolved = top.canonicalize().ok().filter(|real| real.starts_with(self.path));
-        let entries = WalkDir::new(resolved.unwrap_or(top))
-            .max_open(crate::moved_files::MAX_OPEN_DIRECTORIES)
-            .into_iter();
+        let entries = walk_tree(resolved.unwrap_or(top)).into_iter();
         let candidates = entries
             .filter_entry(|entry| entry.depth() == 0 || !stray_files::is_cache(entry.path()))
             .flatten();

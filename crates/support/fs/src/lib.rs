@@ -4,6 +4,7 @@
 //! - [`private`] stores keys and credentials so that only their owner can read them.
 //! - [`remove_tree`] removes an untrusted directory tree of any depth without following symbolic
 //!   links or crossing mount points.
+//! - [`walk_tree`] lists a deep tree without running out of descriptors.
 //!
 //! # Examples
 //!
@@ -33,4 +34,4 @@ mod walk;
 pub use atomic::{Durability, write_atomic};
 pub use network::{has_global_locks, is_network_directory, is_network_file};
 pub use remove::{remove_own_tree, remove_tree};
-pub use walk::convert_walk_error;
+pub use walk::{convert_walk_error, walk_tree};

@@ -23,7 +23,6 @@ use nix::{
     },
     unistd::{Whence, lseek},
 };
-use walkdir::WalkDir;
 
 use crate::{
     Error,
@@ -99,7 +98,7 @@ fn descriptor_path(descriptor: &OwnedFd) -> PathBuf {
 fn copy_tree(source: &Path, destination: &Path) -> io::Result<()> {
     let mut hard_links: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
     // A directory's times and default ACL must be set after its entries exist.
-    for entry in WalkDir::new(source).contents_first(true) {
+    for entry in piecework_fs::walk_tree(source).contents_first(true) {
         let entry = entry.map_err(piecework_fs::convert_walk_error)?;
         let from = entry.path();
         let metadata = from.symlink_metadata()?;
