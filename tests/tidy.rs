@@ -420,6 +420,20 @@ fn crates_depend_in_one_direction() {
     );
 }
 
+/// In a build of the whole workspace, the features of other crates hide this mistake.
+#[test]
+fn crates_that_use_kube_select_an_api_version() {
+    let mut violations = Vec::new();
+    for (name, layer) in list_crates() {
+        let dependencies = read_dependencies(&root().join("crates").join(layer).join(&name));
+        let uses_kube = dependencies.contains("kube") || dependencies.contains("kube-core");
+        if uses_kube && !dependencies.contains("k8s-openapi") {
+            violations.push(name);
+        }
+    }
+    assert_no_violations("add k8s-openapi, or `cargo test -p` cannot build the crate", violations);
+}
+
 #[test]
 fn docs_reference_existing_files() {
     let mut violations = Vec::new();
