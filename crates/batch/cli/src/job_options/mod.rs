@@ -133,7 +133,7 @@ pub struct ExecutionOptions {
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
     /// Time to exit after a timeout or Ctrl-C, and for background processes to finish after the
-    /// command [default for a new Job: 10s].
+    /// command; less than 2s counts as 2s [default for a new Job: 10s].
     #[arg(long, value_name = "DURATION", value_parser = parse_grace_period)]
     pub grace_period: Option<Duration>,
     /// Set an environment variable, or pass on your own with just NAME; may be repeated.
