@@ -129,7 +129,7 @@ impl ExitCause {
             Self::StartError => "StartError",
             Self::ProgramNotFound => "ProgramNotFound",
             Self::ChildrenKilled => "ChildrenKilled",
-            Self::StrayFiles => "StrayFiles",
+            Self::StrayFiles => piecework_snapshot::uncollected::STRAY_FILES_REASON,
             Self::FilesMissing => "FilesMissing",
             Self::FilesNotStored => "FilesNotStored",
             Self::OutputTooLarge => "OutputTooLarge",

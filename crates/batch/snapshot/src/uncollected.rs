@@ -2,8 +2,11 @@
 
 use std::path::Path;
 
-const ADVICE: &str = " was not collected and is discarded; to keep a file, write it in the working \
-                      directory and name it with --collect";
+/// The reason of an attempt that has left files in a place that does not outlive it.
+pub const STRAY_FILES_REASON: &str = "StrayFiles";
+
+const ADVICE: &str = " was not collected and is discarded; to keep a file, match its whole path \
+                      with --collect, where ** stands for any directories";
 const REPEAT_NOTE: &str = "piecework: more items have discarded files; their logs name them\n";
 
 /// Returns the warning, without the `piecework: ` that starts its line.

@@ -15,3 +15,8 @@ for mode in {--host,'--image busybox'}\ --batch\ {off,2}; do
     [ ! -e "$(dirname $(cat source/out/1))" ]
     rm source/out/*
 done
+
+# Whoever only downloads the results is warned too.
+exits 0 piecework results --dir copy
+grep 'warning: 2 items left files behind' err
+grep 'item 0: "data/changed" was not collected' err

@@ -15,6 +15,7 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure};
 pub use piecework_logs::Stream;
+use piecework_snapshot::uncollected::STRAY_FILES_REASON;
 
 use self::completions::{Completion, number_completions};
 use crate::{
@@ -52,6 +53,13 @@ impl ItemResult {
     /// Returns the successful attempt if the item has succeeded, and otherwise the last one.
     pub fn attempt(&self) -> Option<&Attempt> {
         self.chosen.as_ref().map(|(entry, _)| &entry.attempt)
+    }
+
+    /// Returns the warning of a success that has left files which were not collected.
+    pub fn find_stray_files(&self) -> Option<&str> {
+        let success = self.attempt().filter(|_| self.outcome == ItemOutcome::Succeeded)?;
+        // The item's own termination message comes first.
+        success.message.lines().last().filter(|_| success.reason == STRAY_FILES_REASON)
     }
 
     /// Returns the run that ran [`Self::attempt`].

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use clap::Args;
 use piecework_batch_api::items::Parameters;
 use piecework_client::untyped::Failure;
+use piecework_explain::text::{count, neutralize};
 use piecework_jobs::{
     collect::{Downloader, collects_files},
     results::ResultReader,
@@ -91,7 +92,14 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
         format.map(|format| ResultTable::new(format, parameters.names(), sort, terminal.layout));
     let prints_bytes = options.dir.is_none() && table.is_none();
     let mut printer = Printer::new(terminal);
+    // Unless the items' stderr is printed, nothing else tells of the files that they have lost.
+    let mut first_stray = None;
+    let mut items_with_strays = 0;
     while let Some(item) = reader.next_item().await? {
+        if let Some(warning) = item.find_stray_files().filter(|_| !prints_bytes) {
+            first_stray.get_or_insert_with(|| format!("item {}: {warning}", item.index));
+            items_with_strays += 1;
+        }
         let mut files = match options.dir.as_ref().zip(partial.as_ref()) {
             Some((path, partial)) => ItemFiles::create(path, partial, &item)?,
             None => None,
@@ -124,6 +132,10 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     spinner.iter().for_each(|bar| bar.finish_and_clear());
     if let Some(table) = table {
         table.print(terminal)?;
+    }
+    if let Some(first) = first_stray {
+        let items = count(items_with_strays, "item");
+        context.client.warn(&format!("{items} left files behind\n  {}", neutralize(&first)));
     }
     let Some(downloader) = downloader else {
         if has_files {
