@@ -88,6 +88,20 @@ fn a_partial_rerun_names_the_script_that_has_changed() {
 }
 
 #[host_test(Root)]
+fn a_partial_rerun_names_an_input_that_has_changed() {
+    let script = r#"
+        echo old | tee a > b
+        exits 1 piecework run --name a --host --each f=a,b,c -- cat {}
+        echo new | tee a > c
+        exits 0 piecework rerun a --failed
+        grep 'warning: 1 of 2 results may be stale' err
+        grep ' a has changed (1 item)' err
+        exits 0 piecework rerun a --index 0
+        ! grep stale err"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
 fn the_file_that_receives_the_output_is_no_input() {
     let script = r#"
         resume() { piecework run --name a --resume --host -k --array "$1" -- echo report {}; }

@@ -29,7 +29,7 @@ use crate::{
 const SCRIPT_EXTENSIONS: [&str; 8] = ["sh", "bash", "py", "R", "jl", "pl", "rb", "js"];
 const OVERFLOWED: &str = "an item names too many files to compare them";
 const CHANGED_IN_USE: &str =
-    "changed while it was in use\nif the items write it themselves, --stale keep is right";
+    "changed while it was in use\nif the items write it themselves, their results are not stale";
 
 /// Translates the paths that a Job's items see to those of this machine.
 pub(super) struct FileView {

@@ -1,10 +1,12 @@
-//! Notices when the results of a sweep come from different versions of a file that all its items
-//! name, such as their script.
+//! Notices the stale results that `--resume` cannot see when it compares the files at its start.
 //!
-//! `--resume` compares every file before it starts. Versions can still get mixed by an edit during
-//! the run, or by a rerun of only some items.
+//! The user can edit a file that all items name, such as their script, during the run. And a rerun
+//! of only some items keeps the other results, whatever has happened to their files.
 
-use std::{collections::HashMap, path::PathBuf};
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_batch_api::items::ItemIndexes;
@@ -32,9 +34,7 @@ pub struct SharedFiles {
 impl SharedFiles {
     /// Selects them from all paths that the items name. Blocks.
     pub(super) fn select(mut named: HashMap<PathBuf, Naming>) -> Self {
-        named.retain(|path, naming| {
-            naming.is_named_by_all && naming.role == Role::Unknown && path.is_file()
-        });
+        named.retain(|path, naming| naming.is_named_by_all && may_be_input(path, naming));
         let read = |path: &PathBuf| (path.clone(), FileState::read(path, FileState::Missing));
         Self { states: named.keys().map(read).collect(), named }
     }
@@ -58,7 +58,8 @@ impl SharedFiles {
         }
         // Only the records tell the user's edits from what the items have written.
         let sweep = Sweep::find(&client.silence(), namespace, uid).await?;
-        let Some(stale) = self.describe_stale(&sweep, &ItemIndexes::default()).await? else {
+        let Some(stale) = describe_stale(&sweep, &self.named, &ItemIndexes::default()).await?
+        else {
             return Ok(());
         };
         Err(Failure::usage(format!(
@@ -67,27 +68,33 @@ impl SharedFiles {
             sweep.name()
         )))
     }
-
-    /// Counts the stale successes that are not among `replaced`, and lists the changes.
-    async fn describe_stale(
-        &self,
-        sweep: &Sweep,
-        replaced: &ItemIndexes,
-    ) -> Result<Option<String>, Failure> {
-        let mut job = sweep.newest.job.clone();
-        let accepted = Context::from_job(&job).unwrap_or_default().accepted;
-        let mut items = sweep.read_list(&sweep.newest).await?;
-        let survey = sweep.survey(&mut job, &mut items, true).await?;
-        let kept = survey.succeeded.difference(replaced);
-        let mut changes = files::compare_only(&survey, &kept, &self.named);
-        changes.accept(Some(&accepted));
-        let stale = changes.list_items().len();
-        let results = count(kept.len().into(), "result");
-        Ok((stale > 0).then(|| format!("{stale} of {results} may be stale:{}", changes.describe())))
-    }
 }
 
-/// Warns if a rerun keeps results that come from another version of a shared file. `job` has all
+/// Returns whether `path` is an existing file to which the command redirects no output. Blocks.
+fn may_be_input(path: &Path, naming: &Naming) -> bool {
+    naming.role == Role::Unknown && path.is_file()
+}
+
+/// Counts the successes outside `replaced` that a file in `named` makes stale, and lists the
+/// changes.
+async fn describe_stale(
+    sweep: &Sweep,
+    named: &HashMap<PathBuf, Naming>,
+    replaced: &ItemIndexes,
+) -> Result<Option<String>, Failure> {
+    let mut job = sweep.newest.job.clone();
+    let accepted = Context::from_job(&job).unwrap_or_default().accepted;
+    let mut items = sweep.read_list(&sweep.newest).await?;
+    let survey = sweep.survey(&mut job, &mut items, true).await?;
+    let kept = survey.succeeded.difference(replaced);
+    let mut changes = files::compare_only(&survey, &kept, named);
+    changes.accept(Some(&accepted));
+    let stale = changes.list_items().len();
+    let results = count(kept.len().into(), "result");
+    Ok((stale > 0).then(|| format!("{stale} of {results} may be stale:{}", changes.describe())))
+}
+
+/// Warns if a rerun keeps results that come from another version of an input file. `job` has all
 /// `items`, whose lines are in `inputs`, and the rerun repeats the successes among `replaced`.
 ///
 /// # Errors
@@ -104,9 +111,10 @@ pub(crate) async fn warn_about_kept_results(
     if Context::from_job(&sweep.newest.job).is_none() {
         return Ok(());
     }
-    let shared = SharedFiles::select(files::list_named(job, items, inputs, Some(caller))?);
-    if !shared.named.is_empty()
-        && let Some(stale) = shared.describe_stale(sweep, replaced).await?
+    let mut named = files::list_named(job, items, inputs, Some(caller))?;
+    named.retain(|path, naming| may_be_input(path, naming));
+    if !named.is_empty()
+        && let Some(stale) = describe_stale(sweep, &named, replaced).await?
     {
         sweep.reader.client.warn(&format!(
             "{stale}\nThis rerun keeps them. One without --failed or --index replaces them."
