@@ -30,7 +30,7 @@ use piecework_jobs::{
     authorship::find_other_user,
     build::{host, notice::find_own, portability, rerun::format_name, schedule::Schedule},
     caller::Caller,
-    collect::collects_files,
+    collect::{CONFLICTS_DIRECTORY, collects_files},
     fields::{is_command_job, is_job, reads_stdin, uses_host},
     history::HistoryClient,
     limits::CLEANUP_TIMEOUT,
@@ -421,8 +421,10 @@ impl<'a> Submission<'a> {
         if removed > 0 {
             let name =
                 format_name(&earlier.job, &earlier.continuation.name, earlier.continuation.number);
+            // Anywhere else, the next resume would take the copy for a change of the upload.
+            let copy = format!("{CONFLICTS_DIRECTORY}/{name}");
             let command =
-                suggest(self.client, &self.request.namespace, &["results", &name, "--dir", &name]);
+                suggest(self.client, &self.request.namespace, &["results", &name, "--dir", &copy]);
             let files = count(removed as u64, "collected file");
             reporter.report(&format!("removed {files} of stale results; for a copy: {command}"));
         }

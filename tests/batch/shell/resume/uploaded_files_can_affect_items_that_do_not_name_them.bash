@@ -31,4 +31,13 @@ collect
 echo 'exit 1' > base.sh
 collect --stale rerun && false
 eval "$(sed -n 's/^removed 2 collected files.*for a copy: //p' ~/err)"
-cat collect-rerun-*/made/* | xargs | equals 'new new'
+cat piecework-conflicts/collect-rerun-*/made/* | xargs | equals 'new new'
+
+# Such a copy makes no result stale.
+echo 'echo newer' > base.sh
+collect
+echo 'echo newest' > base.sh
+collect --stale rerun
+eval "$(sed -n 's/^removed 2 collected files.*for a copy: //p' ~/err)"
+collect
+grep '2 of 2 done' ~/err

@@ -47,7 +47,7 @@ use crate::{
 };
 
 /// The directory for files whose path is taken.
-pub(crate) const CONFLICTS_DIRECTORY: &str = "piecework-conflicts";
+pub const CONFLICTS_DIRECTORY: &str = "piecework-conflicts";
 /// The directory for the files of items that have not succeeded.
 pub(crate) const FAILED_DIRECTORY: &str = "piecework-failed";
 

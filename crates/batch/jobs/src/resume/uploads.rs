@@ -100,7 +100,7 @@ impl Collected {
         let patterns = read_patterns(job).filter(|_| self.list_lost().next().is_some());
         let is_collected = |path: &Path| {
             self.paths.contains(path)
-                || [CONFLICTS_DIRECTORY, FAILED_DIRECTORY].iter().any(|top| path.starts_with(top))
+                || path.iter().any(|name| name == CONFLICTS_DIRECTORY || name == FAILED_DIRECTORY)
         };
         let is_downloaded = |path: &Path| {
             (is_collected(path) || patterns.as_ref().is_some_and(|all| all.matches(path)))
