@@ -31,7 +31,7 @@ pub(super) fn build_cells(job: &Value, now: Timestamp) -> Vec<Value> {
         json!(meta::name(job)),
         json!(format_status(job)),
         json!(format_completions(job)),
-        json!(format_elapsed(&job["status"], now)),
+        json!(format_elapsed(job, now)),
         build_age_cell(job, now),
         json!(names),
         json!(images),
@@ -39,19 +39,23 @@ pub(super) fn build_cells(job: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
+/// A command is described as in the batch commands, and a manifest as on Kubernetes.
+fn is_command(job: &Value) -> bool {
+    job["metadata"]["annotations"]["piecework.dev/command"] == "true"
+}
+
+fn find_condition<'a>(job: &'a Value, kind: &str) -> Option<&'a Value> {
+    let list = job["status"]["conditions"].as_array()?;
+    list.iter().find(|c| c["type"] == kind && c["status"] == "True")
+}
+
 /// Returns the first status that applies, in order of precedence.
 fn format_status(job: &Value) -> &'static str {
-    let find_condition = |kind: &str| {
-        let list = job["status"]["conditions"].as_array()?;
-        list.iter().find(|c| c["type"] == kind && c["status"] == "True")
-    };
-    let has_condition = |kind: &str| find_condition(kind).is_some();
-    // A command has the words of the batch commands, while a manifest keeps those of Kubernetes.
-    let is_command = job["metadata"]["annotations"]["piecework.dev/command"] == "true";
+    let has_condition = |kind: &str| find_condition(job, kind).is_some();
     if has_condition("Complete") {
         "Complete"
-    } else if let Some(failure) = find_condition("Failed") {
-        if is_command && failure["reason"] == "Cancelled" { "Cancelled" } else { "Failed" }
+    } else if let Some(failure) = find_condition(job, "Failed") {
+        if is_command(job) && failure["reason"] == "Cancelled" { "Cancelled" } else { "Failed" }
     } else if meta::is_deleting(job) {
         "Terminating"
     } else if has_condition("Suspended") {
@@ -60,7 +64,7 @@ fn format_status(job: &Value) -> &'static str {
         "FailureTarget"
     } else if has_condition("SuccessCriteriaMet") {
         "SuccessCriteriaMet"
-    } else if is_command && job["status"]["ready"].as_i64().unwrap_or(0) == 0 {
+    } else if is_command(job) && job["status"]["ready"].as_i64().unwrap_or(0) == 0 {
         "Waiting"
     } else {
         "Running"
@@ -76,10 +80,11 @@ fn format_completions(job: &Value) -> String {
     }
 }
 
-fn format_elapsed(status: &Value, now: Timestamp) -> String {
-    let Some(start) = parse_time(&status["startTime"]) else { return String::new() };
-    duration::format_human(seconds_between(
-        start,
-        parse_time(&status["completionTime"]).unwrap_or(now),
-    ))
+fn format_elapsed(job: &Value, now: Timestamp) -> String {
+    let Some(start) = parse_time(&job["status"]["startTime"]) else { return String::new() };
+    let end = match find_condition(job, "Failed") {
+        Some(failure) if is_command(job) => &failure["lastTransitionTime"],
+        _ => &job["status"]["completionTime"],
+    };
+    duration::format_human(seconds_between(start, parse_time(end).unwrap_or(now)))
 }

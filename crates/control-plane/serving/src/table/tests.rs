@@ -136,6 +136,18 @@ fn only_commands_are_waiting_or_cancelled() {
 }
 
 #[test]
+fn only_the_duration_of_a_command_ends_with_its_failure() {
+    let failure =
+        json!({"type": "Failed", "status": "True", "lastTransitionTime": "2026-11-23T16:30:02Z"});
+    let status = json!({"startTime": "2026-11-23T16:30:00Z", "conditions": [failure]});
+    let durations = ["true", "false"].map(|is_command| {
+        let metadata = json!({"name": "j", "annotations": {"piecework.dev/command": is_command}});
+        cells("batch/v1", "Job", json!({"metadata": metadata, "status": status}))[3].clone()
+    });
+    assert_eq!(durations, ["2s", "30m"]);
+}
+
+#[test]
 fn jobs() {
     let condition = |kind: &str| json!([{"type": kind, "status": "True"}]);
     for (spec, status, expected) in [
