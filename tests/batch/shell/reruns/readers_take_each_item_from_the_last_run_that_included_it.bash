@@ -21,5 +21,9 @@ exits 0 piecework logs s --failed
 grep 'No matching attempts of job/s\.' err
 exits 2 piecework logs s --index 5
 
+exits 1 piecework run --name silent --host -- false
+exits 0 piecework logs silent --failed
+grep 'No matching output of job/silent\.' err
+
 exits 2 piecework wait s --kubeconfig missing -o json
 grep '"state": "Unreachable"' out

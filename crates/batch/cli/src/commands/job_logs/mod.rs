@@ -338,6 +338,9 @@ impl JobLogs<'_> {
         missing.ensure_empty(&self.context.client, &newest.job)?;
         if self.printer.is_empty() {
             self.context.client.report(&format!("No matching attempts of job/{name}."));
+        } else if self.options.job.failed && !self.printer.has_output() {
+            // Other commands suggest this one, so it must print something.
+            self.context.client.report(&format!("No matching output of job/{name}."));
         }
         if newest.is_active() && !newest.exists {
             let problem =

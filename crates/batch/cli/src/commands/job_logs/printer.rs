@@ -1,6 +1,6 @@
 //! Writes the output of attempts: unchanged, with headers, with prefixes or as JSON.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -37,6 +37,7 @@ pub struct Printer {
     pub limit_bytes: Option<usize>,
     /// The number of writers so far.
     started: AtomicU64,
+    has_output: AtomicBool,
     last_line: Mutex<LastLine>,
 }
 
@@ -65,6 +66,7 @@ impl Printer {
             style,
             limit_bytes: options.limit_bytes.and_then(|n| n.try_into().ok()).filter(|n| *n > 0),
             started: AtomicU64::default(),
+            has_output: AtomicBool::default(),
             last_line: Mutex::default(),
         }
     }
@@ -105,6 +107,11 @@ impl Printer {
         self.started.load(Relaxed) == 0
     }
 
+    /// Returns `true` if any attempt has had output.
+    pub fn has_output(&self) -> bool {
+        self.has_output.load(Relaxed)
+    }
+
     /// Ends the output.
     pub fn finish(&self) -> Result<(), Failure> {
         match self.style {
@@ -128,6 +135,9 @@ impl OutputSink for Printer {
     ) -> Result<(), Failure> {
         let mut writer = self.start(attempt, parameters)?;
         while let Some(chunk) = output.next().await {
+            if matches!(&chunk, Chunk::Data(_, text) if !text.is_empty()) {
+                self.has_output.store(true, Relaxed);
+            }
             match chunk {
                 Chunk::Data(Stream::Stderr, text) => self.terminal.write_stderr(&text),
                 Chunk::Data(Stream::Stdout, text) => writer.write(&text)?,
