@@ -8,6 +8,7 @@ for signal in INT TERM; do
     kill -$signal $!
     exits 130 wait $!
     grep $signal got
+    grep -A1 'stopped 1 running item' log | grep -x '  index 2'
     grep '1 of 2 succeeded; to continue: piecework rerun a --failed' log
     touch again
     piecework rerun a --failed

@@ -215,8 +215,10 @@ impl OutputSink for RunSink {
     async fn finish_item(&self, row: &ItemRow, parameters: &Parameters) {
         let last =
             row.find_chosen().filter(|_| self.is_command && row.outcome == ItemOutcome::Stopped);
-        if let Some(item) = last.and_then(|entry| describe_item(&entry.attempt, parameters)) {
-            self.queue.send(RunEvent::Stopped(item)).await;
+        let Some(attempt) = last.map(|entry| &entry.attempt) else { return };
+        if let Some(item) = describe_item(attempt, parameters) {
+            let label = if attempt.input.is_some() { "" } else { "index " };
+            self.queue.send(RunEvent::Stopped(format!("{label}{item}"))).await;
         }
     }
 }
