@@ -128,5 +128,5 @@ fn start_slirp(holder: &ProcessIdentity, exit_pipe: &OwnedFd) -> io::Result<Chil
     if matches!(File::from(ready).read(&mut [0]), Ok(1)) {
         return Ok(child);
     }
-    Err(io::Error::other(format!("exited with {}", child.wait()?)))
+    Err(io::Error::other(format!("failed to start ({})", child.wait()?)))
 }
