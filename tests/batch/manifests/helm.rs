@@ -52,7 +52,8 @@ fn installs_tests_upgrades_and_uninstalls_a_work_queue() {
     assert!(memory.contains("maxmemory_human:64.00M"), "{memory}");
     assert_eq!(k.ok(&["get", "jobs", "--output=name"]), "job.batch/demo-work-2\n");
 
-    helm("uninstall demo --wait --cascade=foreground");
+    // A plain `--wait` can end too early (findings/helm-uninstall-stops-waiting-early.sh).
+    helm("uninstall demo --wait=legacy --cascade=foreground");
     let remaining = k.ok(&["get", "deployments,replicasets,jobs,secrets,services", "-o=name"]);
     assert_eq!(remaining, "service/kubernetes\n");
     assert_eq!(k.ok(&["get", "pods", "--selector=app=demo-redis", "--output=name"]), "");

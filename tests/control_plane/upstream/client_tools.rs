@@ -62,7 +62,7 @@ fn uninstall_failed_release(server: &Server, kubectl: &Kubectl) {
             &["install", "demo", ".", "--set=web=true", mode, user],
         ));
         assert_eq!(kubectl.jsonpath(&["secrets"], "{.items[*].metadata.labels.status}"), "failed");
-        assert_success(&run_helm(server, &["uninstall", "demo", "--wait", user]));
+        assert_success(&run_helm(server, &["uninstall", "demo", "--wait=legacy", user]));
         assert_eq!(kubectl.ok(&["get", "jobs,secrets", "--output=name"]), "");
     }
 }

@@ -45,7 +45,7 @@ has_short_name hey
 kubectl patch $crd --type=merge --patch='{"spec": {"names": {"shortNames": ["ho"]}}}'
 fails_with 'conflict with "kubectl-patch"' helm install third .
 
-helm uninstall first --wait --timeout=2m
+helm uninstall first --wait=legacy --timeout=2m
 kubectl get greetings
 kubectl delete $crd --timeout=2m
 kubectl create --filename=crds
