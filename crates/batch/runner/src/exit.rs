@@ -35,13 +35,16 @@ pub struct ItemExit {
 }
 
 impl ItemExit {
-    /// Adds an incident. If the item has already failed, that remains the cause.
+    /// Adds an incident. If the item has already failed, that remains the cause. The first line of
+    /// the message explains the cause.
     pub(crate) fn add(&mut self, incident: &Incident) {
+        let mut rest = incident.message.clone();
         if self.has_succeeded() {
             self.cause = incident.cause;
             self.code = incident.fails_item.into();
+            std::mem::swap(&mut self.message, &mut rest);
         }
-        self.append_message(&incident.message);
+        self.append_message(&rest);
     }
 
     pub(crate) fn append_message(&mut self, text: &str) {

@@ -20,3 +20,12 @@ done
 exits 0 piecework results --dir copy
 grep 'warning: 2 items left files behind' err
 grep 'item 0: "data/changed" was not collected' err
+
+# The warning does not quote the item's own termination message.
+for batch in off 2; do
+    exits 0 piecework run --image busybox --batch $batch --collect kept --array 0 -- \
+        sh -c 'touch kept lost; seq 500 > /dev/termination-log'
+    exits 0 piecework results --dir "copy-$batch"
+    grep 'item 0: "lost" was not collected' err
+    rm kept
+done

@@ -58,8 +58,8 @@ impl ItemResult {
     /// Returns the warning of a success that has left files which were not collected.
     pub fn find_stray_files(&self) -> Option<&str> {
         let success = self.attempt().filter(|_| self.outcome == ItemOutcome::Succeeded)?;
-        // The item's own termination message comes first.
-        success.message.lines().last().filter(|_| success.reason == STRAY_FILES_REASON)
+        // The item's own termination message follows the line that explains the reason.
+        success.message.lines().next().filter(|_| success.reason == STRAY_FILES_REASON)
     }
 
     /// Returns the run that ran [`Self::attempt`].
