@@ -228,7 +228,8 @@ const JOB: Section = Section {
         (sweep::OPTIONS_ANNOTATION, "The options of a command, for `--resume` and `rerun`."),
         (
             sweep::DEPENDS_ON_ANNOTATION,
-            "Digests of what a command's results depend on, for `--resume`.",
+            "Digests of what a command's results depend on, and the paths of its lists of items, \
+             for `--resume`.",
         ),
     ],
 };

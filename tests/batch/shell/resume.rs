@@ -102,6 +102,108 @@ fn a_partial_rerun_names_an_input_that_has_changed() {
 }
 
 #[host_test(Root)]
+fn a_partial_rerun_makes_the_other_comparisons_of_a_resume() {
+    let script = r#"
+        echo 1 | tee a > b
+        export MODE=fast
+        exits 1 piecework run --name a --host --each f=a,b,c --shell -- 'cat {} && echo $MODE'
+        MODE=slow exits 1 piecework rerun a --failed
+        grep -F '$MODE has changed (2 items)' err
+        exits 1 piecework rerun a --failed --env SEED=2
+        grep -e '--env SEED has changed (2 items)' err
+        exits 2 piecework rerun a --index 9
+        grep stale err && false
+        rm a
+        exits 1 piecework rerun a --failed --each f=a,b,c,d
+        grep ' a was deleted (1 item)' err"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn a_partial_rerun_without_changes_does_not_warn() {
+    let script = r#"
+        rerun() { exits 1 piecework rerun a --failed "$@"; ! grep stale err; }
+        mkdir -p data project/.venv/bin
+        touch project/.venv/pyvenv.cfg data/{a,b}
+        ln -s /bin/sh project/.venv/bin/python
+        ln -s ../data project/data
+        resume() {
+            piecework run --name a --resume --host --upload project --each-line project/list -- \
+                .venv/bin/python -c ': $PWD; cat data/$0' {}
+        }
+        printf '%s\n' a c > project/list
+        exits 1 resume
+        echo b >> project/list
+        exits 1 resume
+        rerun --upload project
+        (cd data; rerun -j 1 --timeout 1h)
+        # New items need a new Job, which still has the link in its snapshot.
+        printf '%s\n' a c b d > project/list
+        touch data/d
+        rerun --each-line project/list
+        piecework results a -o json > results || true
+        grep -c Succeeded results | equals 3
+        touch data/c
+        exits 0 piecework rerun a --failed --upload project
+        ! grep stale err"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn a_partial_rerun_compares_its_new_upload() {
+    let script = r#"
+        run() {
+            piecework run $name "$@" --host --upload . --collect 'made/*' --array 1-3 -- sh s.sh {}
+        }
+        for name in --name=a ''; do
+            mkdir "project$name" "project$name/made"
+            cd "project$name"
+            echo 'echo old > made/$1; [ $1 != 2 ]' > s.sh
+            printf '%s\n' out err > .pieceworkignore
+            exits 1 run
+            job=$(grep -o 'job/[a-z0-9-]*' err | head -1)
+            # The downloaded results are no change, however often the rerun is repeated.
+            for _ in 1 2; do
+                exits 1 piecework rerun $job --failed --upload .
+                grep stale err && false
+            done
+            echo 'echo new > made/$1; [ $1 != 2 ] || [ "$SEED" ]' > s.sh
+            exits 1 piecework rerun $job --failed --upload .
+            grep 'warning: 2 of 2 results may be stale' err
+            grep 's.sh has changed (2 items)' err
+            exits 1 piecework rerun $job --failed
+            grep 'an earlier rerun has changed the upload or the image (2 items)' err
+            exits 0 piecework rerun $job --index 2 --env SEED=2
+            grep -e '--env SEED has changed (2 items)' err
+            advice=$(sed -n 's/.* command with \(.*\)\.$/\1/p' err)
+            exits 0 run $advice --env SEED=2
+            cat made/* | xargs | equals 'new new new'
+            exits 0 piecework rerun $job --failed
+            grep stale err && false
+            cd ..
+        done"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn a_resume_remembers_the_doubt_of_a_partial_rerun() {
+    let script = r#"
+        mkdir project
+        echo true | tee project/a > project/b
+        echo false > project/c
+        resume() { piecework run --name a --resume --host --upload project "$@" -- sh {}; }
+        exits 1 resume --each f=a,b,c
+        echo true > project/c
+        exits 0 piecework rerun a --failed --upload project
+        grep 'only unfinished items name it' err
+        exits 2 resume --each f=a,b,c
+        grep 'an earlier rerun has changed the upload or the image (2 items)' err
+        exits 0 resume --each f=a,b,c --stale keep
+        exits 0 resume --each f=a,b,c"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
 fn the_file_that_receives_the_output_is_no_input() {
     let script = r#"
         resume() { piecework run --name a --resume --host -k --array "$1" -- echo report {}; }

@@ -225,6 +225,11 @@ impl CurrentImage {
         Ok(Self(digests))
     }
 
+    /// Returns `false` if only a node could tell the current version.
+    pub fn is_known(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     /// Returns the description and the evidence of a change since the `earlier` Job. If only a node
     /// could tell the current version, `job` gets the earlier one instead.
     pub fn compare(&mut self, earlier: &Job, job: &mut Job) -> Option<(String, String)> {
@@ -232,7 +237,7 @@ impl CurrentImage {
         let before = find_exact(earlier).unwrap_or(old);
         // An image that came from an engine is likely to have been rebuilt.
         let is_built_here = EngineImage::parse(before).is_some();
-        if self.0.is_empty() && !is_built_here && old.split('@').next() == Some(&new) {
+        if !self.is_known() && !is_built_here && old.split('@').next() == Some(&new) {
             main_container_mut(job).image = Some(old.into());
             if let Some(exact) = find_pin(earlier) {
                 set_annotation(

@@ -1,5 +1,7 @@
 //! Plans a Job that runs a finished sweep again, in whole or in part and with any changes.
 
+use std::path::PathBuf;
+
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::custom_owner::CustomOwner;
 use piecework_batch_api::{history::JobOutcome, items::ItemIndexes};
@@ -11,16 +13,18 @@ use crate::{
     access::job_spec,
     build::{
         command::draw_name_suffix,
+        files::{mirror_output_directories, request_upload},
         gang::uses_gang,
         notice,
-        rerun::{Template, needs_rebuild, rename},
-        sources::Grid,
+        rerun::{Template, check_indexes, needs_rebuild, rename},
+        sources::{Grid, read_file, read_on_thread},
         spec::CommandSpec,
     },
     caller::Caller,
     fields::{encode, is_command_job},
     manifest::write_job,
-    resume::warn_about_kept_results,
+    resume::{Resumption, keep_results},
+    submit::{request::SubmitRequest, upload::Upload},
     sweep::{ItemList, ItemSelection, Sweep},
 };
 
@@ -41,10 +45,12 @@ pub struct Rerun {
     pub inputs: Vec<ConfigMap>,
     /// Its options, if it was built from them instead of copied.
     pub options: Option<CommandSpec>,
+    /// The files of a new `--upload`.
+    pub upload: Option<Upload>,
 }
 
-/// Builds a rerun. `grid` has the items of the sources in `spec`, and `caller` is unset for another
-/// user's Job. Reports a note and returns `None` if no item is left.
+/// Builds a rerun. `request` has no caller for another user's Job. Reports a note and returns `None`
+/// if no item is left.
 ///
 /// # Errors
 ///
@@ -52,13 +58,15 @@ pub struct Rerun {
 pub async fn plan(
     sweep: &Sweep,
     spec: &RerunSpec,
-    grid: Option<Grid>,
-    caller: Option<&Caller>,
+    request: &SubmitRequest,
 ) -> Result<Option<Rerun>, Failure> {
     check(sweep, spec)?;
     sweep.ensure_finished().await?;
     let client = &sweep.reader.client;
+    let caller = request.caller.as_ref();
     let changes = &spec.changes;
+    let sources = changes.sources.clone();
+    let grid = read_on_thread(move || Grid::load(&sources, &read_file)).await?;
     let newest = &sweep.newest;
     let mut items = sweep.read_list(newest).await?;
     let first = sweep.read_chain().await?.pop().unwrap_or_else(|| newest.clone());
@@ -80,16 +88,26 @@ pub async fn plan(
     if !changes.sources.is_empty() {
         items = ItemList::from_inputs(&job, &inputs);
     }
-    if let Some(caller) = caller.filter(|_| changes.name.is_none() && changes.sources.is_empty()) {
-        let replaced = match &spec.selection {
-            ItemSelection::All => None,
-            ItemSelection::Unsuccessful => Some(ItemIndexes::default()),
-            ItemSelection::Indexes(indexes) => Some(indexes.clone()),
-        };
-        if let Some(replaced) = replaced {
-            Box::pin(warn_about_kept_results(sweep, &job, &items, &inputs, &replaced, caller))
-                .await?;
+    let replaced = match &spec.selection {
+        ItemSelection::All => None,
+        ItemSelection::Unsuccessful => Some(ItemIndexes::default()),
+        ItemSelection::Indexes(indexes) => {
+            check_indexes(&job, sweep.name(), indexes)?;
+            Some(indexes.clone())
         }
+    };
+    // The snapshot must serve all items, because later reruns use it too.
+    let mut upload = match changes.upload.clone() {
+        Some(directory) => Some(scan(directory, &mut job, inputs.clone(), caller.cloned()).await?),
+        None => None,
+    };
+    if let Some(replaced) = replaced
+        && changes.name.is_none()
+    {
+        let (job, sources, upload) = (&mut job, &changes.sources, upload.as_mut());
+        let rerun = Resumption { job, inputs: &inputs, sources, upload, policy: None };
+        let image = changes.image.as_deref();
+        Box::pin(keep_results(sweep, request, rerun, items.clone(), &replaced, image)).await?;
     }
     let remainder = sweep.select(&mut job, &mut items, &spec.selection).await?;
 
@@ -108,7 +126,25 @@ pub async fn plan(
     let mut manifest = if is_rebuilt { encode(&job)? } else { newest.manifest.clone() };
     write_job(&mut manifest, &job)?;
     let options = CommandSpec::from_job(&job).ok().filter(|_| is_rebuilt);
-    Ok(Some(Rerun { manifest, inputs, options }))
+    Ok(Some(Rerun { manifest, inputs, options, upload }))
+}
+
+/// Chooses the files of `directory` for `job`, in place of its earlier snapshot.
+async fn scan(
+    directory: PathBuf,
+    job: &mut Job,
+    inputs: Vec<ConfigMap>,
+    caller: Option<Caller>,
+) -> Result<Upload, Failure> {
+    let mut changed = job.clone();
+    request_upload(&mut changed, &directory)?;
+    let upload;
+    (upload, *job) = read_on_thread(move || {
+        mirror_output_directories(&mut changed, &directory);
+        Ok((Upload::scan(&directory, &mut changed, &inputs, caller.as_ref())?, changed))
+    })
+    .await?;
+    Ok(upload)
 }
 
 fn check(sweep: &Sweep, spec: &RerunSpec) -> Result<(), Failure> {

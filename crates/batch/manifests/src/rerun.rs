@@ -1,19 +1,11 @@
 //! Combines a rerun with the objects that it needs.
 
-use std::path::PathBuf;
-
-use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
+use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::{files::UPLOAD_ANNOTATION, sweep::find_manifests};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     authorship::find_other_user,
-    build::{
-        files::{mirror_output_directories, request_upload},
-        host::runs_as,
-        references,
-        sources::{Grid, read_file},
-    },
-    caller::Caller,
+    build::{host::runs_as, references, sources::read_on_thread},
     collect::collects_files,
     fields::{encode, is_command_job, reads_stdin, uses_upload},
     manifest::write_job,
@@ -21,7 +13,7 @@ use piecework_jobs::{
     rerun::{Rerun, RerunSpec, plan},
     submit::{
         request::SubmitRequest,
-        upload::{Upload, abbreviate, reuse},
+        upload::{abbreviate, reuse},
     },
     sweep::{Sweep, SweepBase},
 };
@@ -31,7 +23,7 @@ use crate::{
     companions::{CompanionFiles, is_companion},
     definitions,
     foreign::{may_be_defined_work, may_be_work},
-    read::{read_all, read_on_thread},
+    read::read_all,
     workload::Workload,
 };
 
@@ -59,10 +51,8 @@ pub async fn prepare(
         request.caller = None;
     }
     let caller = request.caller.as_ref();
-    let sources = spec.changes.sources.clone();
-    let grid = read_on_thread(move || Grid::load(&sources, &read_file)).await?;
-    let Some(rerun) = plan(&sweep, spec, grid, caller).await? else { return Ok(None) };
-    let Rerun { manifest: mut job, inputs, options } = rerun;
+    let Some(rerun) = plan(&sweep, spec, request).await? else { return Ok(None) };
+    let Rerun { manifest: mut job, inputs, options, upload } = rerun;
     if files.is_empty() && request.is_ephemeral_server {
         if !is_command_job(&sweep.newest.job) {
             client.inform("repeating the Job as it was; after editing it, use `piecework run`");
@@ -85,10 +75,9 @@ pub async fn prepare(
         }
     }
 
-    let mut upload = None;
-    if let Some(directory) = spec.changes.upload.clone() {
-        upload = Some(replace_upload(&mut job, inputs.clone(), directory, caller.cloned()).await?);
-    } else if let Some(digest) = job["metadata"]["annotations"][UPLOAD_ANNOTATION].as_str() {
+    if upload.is_none()
+        && let Some(digest) = job["metadata"]["annotations"][UPLOAD_ANNOTATION].as_str()
+    {
         client.report(&format!(
             "using the same files as before (snapshot {}); --upload DIR takes a new snapshot",
             abbreviate(digest)
@@ -134,24 +123,6 @@ fn find_risk(job: &Job, spec: &RerunSpec, request: &SubmitRequest) -> Option<&'s
     } else {
         None
     }
-}
-
-async fn replace_upload(
-    manifest: &mut Value,
-    chunks: Vec<ConfigMap>,
-    directory: PathBuf,
-    caller: Option<Caller>,
-) -> Result<Upload, Failure> {
-    let mut job: Job = decode(manifest)?;
-
-    request_upload(&mut job, &directory)?;
-    let (upload, job) = read_on_thread(move || {
-        mirror_output_directories(&mut job, &directory);
-        Ok((Upload::scan(&directory, &mut job, &chunks, caller.as_ref())?, job))
-    })
-    .await?;
-    write_job(manifest, &job)?;
-    Ok(upload)
 }
 
 async fn read_supplied(client: ApiClient, files: Vec<String>) -> Result<Vec<Value>, Failure> {

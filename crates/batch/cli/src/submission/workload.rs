@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 use piecework_api::InvalidValue;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::quote;
-use piecework_jobs::{build::sources::Source, caller::Caller};
+use piecework_jobs::{
+    build::sources::{Source, read_on_thread},
+    caller::Caller,
+};
 use piecework_manifests::{
     adapt::{Adaptations, FieldOverride},
     error::{COMPLETE, RunError},
     filter::{ObjectFilter, ObjectPattern},
     item_input,
     json::format_pretty,
-    read::read_on_thread,
     workload::{ReadOptions, Workload},
     yaml,
 };

@@ -27,6 +27,7 @@ use piecework_batch_api::{
     transfer::NEXT_RERUN_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
+use piecework_snapshot::relocation::Relocation;
 
 use super::{
     command,
@@ -206,7 +207,7 @@ impl Template<'_> {
     }
 
     /// Copies from the newest Job what is not part of its options: the exact image, the uploaded
-    /// snapshot, the `--on-failure` command and the use of standard input.
+    /// snapshot with its links, the `--on-failure` command and the use of standard input.
     fn keep_submitted(&self, job: &mut Job, options: &CommandSpec) {
         let keeps_image = !options.host && !uses_host(self.newest);
         if keeps_image {
@@ -221,6 +222,10 @@ impl Template<'_> {
                 set_annotation(job, key, value);
             }
         }
+        if options.upload.is_some() {
+            let links = files::read_relocation(self.newest).links;
+            files::write_relocation(job, &Relocation { links, ..files::read_relocation(job) });
+        }
         if reads_stdin(self.newest) && is_single_command(job) {
             open_stdin(job, has_terminal(self.newest));
         }
@@ -232,7 +237,7 @@ pub fn runs_items_separately(job: &Job) -> bool {
     ItemIndexes::from_job(job).is_some() && !is_gang(job)
 }
 
-fn is_gang(job: &Job) -> bool {
+pub(crate) fn is_gang(job: &Job) -> bool {
     min_count(job_spec(job)).is_some() || gang::uses_gang(job)
 }
 

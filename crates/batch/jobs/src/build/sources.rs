@@ -271,6 +271,22 @@ impl Grid {
     }
 }
 
+/// Runs `read`, which may block for ever on a terminal or a network file system. Unlike
+/// `spawn_blocking`, this does not make the runtime wait for the thread at shutdown.
+///
+/// # Errors
+///
+/// Returns the error of `read`.
+pub async fn read_on_thread<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || {
+        let _ = sender.send(read());
+    });
+    receiver.await.unwrap_or_else(|_| Err(Failure::usage("failed to read the input")))
+}
+
 /// Reads a file, or standard input for `-`.
 ///
 /// # Errors

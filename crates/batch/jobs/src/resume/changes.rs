@@ -31,6 +31,10 @@ impl Changes {
         }
     }
 
+    pub fn remove(&mut self, description: &str) {
+        self.0.retain(|(other, _), _| other != description);
+    }
+
     /// Removes the changes that are `accepted`, or all with `None`, and returns their acceptance.
     ///
     /// A digest covers a group of changes, so that any number fits into an annotation. A further

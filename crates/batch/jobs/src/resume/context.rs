@@ -28,6 +28,7 @@ use crate::{
         describe_command,
         files::read_relocation,
         host::runs_as,
+        sources::Source,
         spec::{CommandSpec, ExecutionSpec, PolicySpec},
     },
     caller::Caller,
@@ -36,11 +37,14 @@ use crate::{
 };
 
 /// These differ in every shell or allocation, or do not come from the caller.
-const PLACE_VARIABLES: [&str; 6] =
-    ["_", "OLDPWD", "SHLVL", "TMPDIR", "CUDA_VISIBLE_DEVICES", "JOB_COMPLETION_INDEX"];
+const PLACE_VARIABLES: [&str; 7] =
+    ["_", "PWD", "OLDPWD", "SHLVL", "TMPDIR", "CUDA_VISIBLE_DEVICES", "JOB_COMPLETION_INDEX"];
 const PLACE_PREFIXES: [&str; 4] = ["PIECEWORK_", "SLURM_", "PBS_", "LSB_"];
 /// An update of the system is not taken for a change of the work.
 const SYSTEM_DIRECTORIES: [&str; 4] = ["/bin", "/sbin", "/usr/bin", "/usr/sbin"];
+/// The change that stands for everything that a run without a [`Context`] depends on.
+pub(super) const UNRECORDED: &str =
+    "an earlier run had no --name, so its files and variables are unknown";
 
 /// The value of [`DEPENDS_ON_ANNOTATION`].
 #[derive(Default, Serialize, Deserialize)]
@@ -51,12 +55,32 @@ pub(super) struct Context {
     pub accepted: Acceptance,
     /// See [`piecework_batch_api::sweep::uses_resume`].
     pub resume: bool,
+    /// The canonical paths of the files from which the sweep has read its items.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lists: BTreeSet<String>,
+    /// The runs whose stale results a rerun with a new upload or image has kept, by their UID. A
+    /// later run may be unable to find the difference again.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub outdated: BTreeMap<String, Extent>,
+}
+
+/// How many of the results of a run are stale.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Extent {
+    Some,
+    All,
 }
 
 impl Context {
     /// Returns `None` if the Job has recorded neither this nor its items' files.
     pub fn from_job(job: &Job) -> Option<Self> {
         serde_json::from_str(find_annotation(job, DEPENDS_ON_ANNOTATION)?).ok()
+    }
+
+    /// Adds the files of `sources` to [`Self::lists`]. Blocks.
+    pub fn add_lists(&mut self, sources: &[Source]) {
+        let paths = sources.iter().filter_map(|each| std::fs::canonicalize(each.find_file()?).ok());
+        self.lists.extend(paths.filter_map(|path| path.into_os_string().into_string().ok()));
     }
 
     pub fn write(&self, job: &mut Job) {
@@ -183,8 +207,7 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     let mut changes = Vec::from_iter(descriptions.into_iter().map(|text| (text, evidence.clone())));
     let now = Context::from_job(job).unwrap_or_default().digests;
     let Some(Context { digests: before, .. }) = Context::from_job(earlier) else {
-        let description = "an earlier run had no --name, so its files and variables are unknown";
-        changes.push((description.into(), evidence));
+        changes.push((UNRECORDED.into(), evidence));
         return changes;
     };
     for name in BTreeSet::from_iter(before.keys().chain(now.keys())) {

@@ -2,8 +2,10 @@
 //! finds the results that are stale (ADR 0073).
 
 mod changes;
+mod comparison;
 mod context;
 mod files;
+mod partial_rerun;
 mod shared_files;
 mod uploads;
 
@@ -22,12 +24,13 @@ use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::{count, format_list, neutralize};
 use piecework_snapshot::named_files::Role;
 
-pub(crate) use self::shared_files::warn_about_kept_results;
+pub(crate) use self::partial_rerun::keep_results;
 use self::{
     changes::Changes,
-    context::Context,
+    comparison::Comparison,
+    context::{Context, Extent},
     files::Naming,
-    uploads::{Collected, UploadUse},
+    uploads::Collected,
 };
 pub use self::{context::record, shared_files::SharedFiles};
 use crate::{
@@ -50,7 +53,7 @@ use crate::{
     },
 };
 
-/// A new command with `--resume`. Its Job has all items.
+/// A command that continues a sweep, with `--resume` or as a partial rerun. Its Job has all items.
 pub struct Resumption<'a> {
     pub job: &'a mut Job,
     /// The ConfigMaps with its lines.
@@ -167,19 +170,28 @@ async fn select(
     let mut damaged = list_damaged(sweep, &survey).await?;
     let mut collected = None;
     if uses_work_directory(command.job) {
-        let store = open_retrying_store(client, &request.namespace).await?;
-        let files = collected.insert(Collected::load(store, &survey, newest).await?);
-        let guessed = files.hide(command.job, command.upload.as_deref_mut(), newest);
-        let reason = "may belong to a lost result; move your own inputs out of the --collect paths";
-        warn(client, &guessed, |paths| format!("not uploading {paths}, which {reason}"));
+        let files = collected.insert(hide_downloads(sweep, &survey, command).await?);
         damaged.extend(files.list_lost());
     }
     let done = survey.whole.difference(&ItemIndexes::from_iter(damaged));
     let lost = survey.succeeded.difference(&done);
 
-    let mut changes = find_changes(client, request, command, named, &survey, &done).await?;
     let mut context = Context::from_job(command.job).unwrap_or_default();
+    context.add_lists(command.sources);
+    let mut comparison = Comparison { sweep, survey: &survey, named, changes: Changes::default() };
+    if !done.is_empty() {
+        let image = CurrentImage::find(client, request, command.job).await?;
+        comparison.compare_image(image, command.job, &done);
+        comparison.compare_command(command.job, &done);
+        comparison.compare_files(command.job, &done);
+        if let Some(upload) = &command.upload {
+            comparison.compare_upload(upload, &context, &done).await?;
+        }
+    }
     let earlier = Context::from_job(newest).unwrap_or_default();
+    // The comparison of uploads above has found the changes that affect only some items.
+    comparison.add_outdated(&earlier, Extent::All, &done);
+    let mut changes = comparison.changes;
     context.accepted = changes.accept(Some(&earlier.accepted));
     let mut stale = changes.list_items();
     let amount = format!("{} of {}", stale.len(), count(done.len().into(), "result"));
@@ -254,46 +266,19 @@ async fn list_damaged(sweep: &Sweep, survey: &Survey) -> Result<Vec<u32>, Failur
     Ok(damaged)
 }
 
-/// Compares all that the results of `done` depend on with what a new item would get.
-async fn find_changes(
-    client: &ApiClient,
-    request: &SubmitRequest,
-    command: &mut Resumption<'_>,
-    named: &HashMap<PathBuf, Naming>,
+/// Makes the items of `command` start without the downloaded files of earlier results.
+async fn hide_downloads(
+    sweep: &Sweep,
     survey: &Survey,
-    done: &ItemIndexes,
-) -> Result<Changes, Failure> {
-    let mut changes = Changes::default();
-    if done.is_empty() {
-        return Ok(changes);
-    }
-    let Resumption { job, sources, upload, .. } = command;
-    let upload = upload.as_deref();
-    let emptied = files::compare(survey, done, named, upload.map(Upload::directory), &mut changes);
-    warn(client, &emptied, |paths| {
-        format!("what finished items wrote to {paths} is gone, and they will not write it again")
-    });
-    let lists = sources.iter().filter_map(|source| std::fs::canonicalize(source.find_file()?).ok());
-    let upload = upload.map(|upload| UploadUse { upload, named, lists: lists.collect(), survey });
-    let mut image = CurrentImage::find(client, request, job).await?;
-    for (part, _) in survey.iter() {
-        let earlier = &part.run.job;
-        let own = ItemIndexes::from_iter(part.indexes.iter().filter(|index| done.contains(*index)));
-        if own.is_empty() {
-            continue;
-        }
-        let image_change = image.compare(earlier, job);
-        for (description, evidence) in
-            context::compare(earlier, job).into_iter().chain(image_change)
-        {
-            changes.add(description, evidence, own.iter());
-        }
-        if let Some(upload) = &upload {
-            let store = open_retrying_store(client, &request.namespace).await?;
-            uploads::compare(&*store, upload, earlier, &own, &mut changes).await?;
-        }
-    }
-    Ok(changes)
+    command: &mut Resumption<'_>,
+) -> Result<Collected, Failure> {
+    let (client, newest) = (&sweep.reader.client, &sweep.newest.job);
+    let store = open_retrying_store(client, &sweep.reader.namespace).await?;
+    let collected = Collected::load(store, survey, newest).await?;
+    let guessed = collected.hide(command.job, command.upload.as_deref_mut(), newest);
+    let reason = "may belong to a lost result; move your own inputs out of the --collect paths";
+    warn(client, &guessed, |paths| format!("not uploading {paths}, which {reason}"));
+    Ok(collected)
 }
 
 /// Returns whether a file that the items may read was touched after `running` had been submitted.

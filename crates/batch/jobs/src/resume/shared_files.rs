@@ -1,15 +1,7 @@
-//! Notices the stale results that `--resume` cannot see when it compares the files at its start.
-//!
-//! The user can edit a file that all items name, such as their script, during the run. And a rerun
-//! of only some items keeps the other results, whatever has happened to their files.
+//! Notices an edit during a run with `--resume` of a file that all items name, such as their script.
 
-use std::{
-    collections::HashMap,
-    path::{Path, PathBuf},
-};
+use std::{collections::HashMap, path::PathBuf};
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_batch_api::items::ItemIndexes;
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::count;
 use piecework_snapshot::named_files::{FileState, Role};
@@ -18,10 +10,7 @@ use super::{
     context::Context,
     files::{self, Naming},
 };
-use crate::{
-    caller::Caller,
-    sweep::{ItemList, Sweep},
-};
+use crate::sweep::Sweep;
 
 /// The existing files that all items of a command name, and to which it redirects no output.
 #[derive(Debug, Clone, Default)]
@@ -34,7 +23,9 @@ pub struct SharedFiles {
 impl SharedFiles {
     /// Selects them from all paths that the items name. Blocks.
     pub(super) fn select(mut named: HashMap<PathBuf, Naming>) -> Self {
-        named.retain(|path, naming| naming.is_named_by_all && may_be_input(path, naming));
+        named.retain(|path, naming| {
+            naming.is_named_by_all && naming.role == Role::Unknown && path.is_file()
+        });
         let read = |path: &PathBuf| (path.clone(), FileState::read(path, FileState::Missing));
         Self { states: named.keys().map(read).collect(), named }
     }
@@ -58,67 +49,22 @@ impl SharedFiles {
         }
         // Only the records tell the user's edits from what the items have written.
         let sweep = Sweep::find(&client.silence(), namespace, uid).await?;
-        let Some(stale) = describe_stale(&sweep, &self.named, &ItemIndexes::default()).await?
-        else {
+        let mut job = sweep.newest.job.clone();
+        let accepted = Context::from_job(&job).unwrap_or_default().accepted;
+        let mut items = sweep.read_list(&sweep.newest).await?;
+        let survey = sweep.survey(&mut job, &mut items, true).await?;
+        let mut changes = files::compare_only(&survey, &survey.succeeded, &self.named);
+        changes.accept(Some(&accepted));
+        let stale = changes.list_items().len();
+        if stale == 0 {
             return Ok(());
-        };
+        }
         Err(Failure::usage(format!(
-            "job/{} has ended, but {stale}\nRepeat the command with --stale rerun to run \
-             those items again, or with --stale keep to accept their results.",
-            sweep.name()
+            "job/{} has ended, but {stale} of {} may be stale:{}\nRepeat the command with --stale \
+             rerun to run those items again, or with --stale keep to accept their results.",
+            sweep.name(),
+            count(survey.succeeded.len().into(), "result"),
+            changes.describe()
         )))
     }
-}
-
-/// Returns whether `path` is an existing file to which the command redirects no output. Blocks.
-fn may_be_input(path: &Path, naming: &Naming) -> bool {
-    naming.role == Role::Unknown && path.is_file()
-}
-
-/// Counts the successes outside `replaced` that a file in `named` makes stale, and lists the
-/// changes.
-async fn describe_stale(
-    sweep: &Sweep,
-    named: &HashMap<PathBuf, Naming>,
-    replaced: &ItemIndexes,
-) -> Result<Option<String>, Failure> {
-    let mut job = sweep.newest.job.clone();
-    let accepted = Context::from_job(&job).unwrap_or_default().accepted;
-    let mut items = sweep.read_list(&sweep.newest).await?;
-    let survey = sweep.survey(&mut job, &mut items, true).await?;
-    let kept = survey.succeeded.difference(replaced);
-    let mut changes = files::compare_only(&survey, &kept, named);
-    changes.accept(Some(&accepted));
-    let stale = changes.list_items().len();
-    let results = count(kept.len().into(), "result");
-    Ok((stale > 0).then(|| format!("{stale} of {results} may be stale:{}", changes.describe())))
-}
-
-/// Warns if a rerun keeps results that come from another version of an input file. `job` has all
-/// `items`, whose lines are in `inputs`, and the rerun repeats the successes among `replaced`.
-///
-/// # Errors
-///
-/// Fails if the records cannot be read.
-pub(crate) async fn warn_about_kept_results(
-    sweep: &Sweep,
-    job: &Job,
-    items: &ItemList,
-    inputs: &[ConfigMap],
-    replaced: &ItemIndexes,
-    caller: &Caller,
-) -> Result<(), Failure> {
-    if Context::from_job(&sweep.newest.job).is_none() {
-        return Ok(());
-    }
-    let mut named = files::list_named(job, items, inputs, Some(caller))?;
-    named.retain(|path, naming| may_be_input(path, naming));
-    if !named.is_empty()
-        && let Some(stale) = describe_stale(sweep, &named, replaced).await?
-    {
-        sweep.reader.client.warn(&format!(
-            "{stale}\nThis rerun keeps them. One without --failed or --index replaces them."
-        ));
-    }
-    Ok(())
 }

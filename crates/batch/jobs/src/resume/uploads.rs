@@ -28,6 +28,9 @@ use crate::{
     sweep::Survey,
 };
 
+const ONLY_UNFINISHED: &str =
+    "\nonly unfinished items name it, but the others may have read it too";
+
 /// Returns `None` if the snapshot is gone or damaged.
 async fn load(store: &dyn BlobStore, root: &str) -> Result<Option<Snapshot>, Failure> {
     let Ok(root) = root.parse() else { return Ok(None) };
@@ -202,23 +205,22 @@ pub(super) async fn compare(
         let stamp = |entry: &Entry| (entry.size(), entry.mtime);
         let is_just_edited = snapshot.find(path).is_some()
             && newest.find(path).map(stamp) != upload.selection().find(path).map(stamp);
-        let is_own = |naming: &Naming| {
-            (!is_just_edited || naming.items.iter().any(|i| survey.succeeded.contains(*i)))
-                && !globs.iter().any(|glob| glob.matches(path))
+        let is_only_for_unfinished = |naming: &Naming| {
+            is_just_edited && !naming.items.iter().any(|index| survey.succeeded.contains(*index))
         };
+        let mut description = format!("{} {verb}", path.display());
         let affected = match named.get(&local) {
-            Some(naming) if is_own(naming) => {
-                naming.items.iter().copied().filter(|i| items.contains(*i)).collect()
+            Some(_) if globs.iter().any(|glob| glob.matches(path)) => items.clone(),
+            Some(naming) if is_only_for_unfinished(naming) => {
+                description += ONLY_UNFINISHED;
+                items.clone()
             }
+            Some(naming) => naming.items.iter().copied().filter(|i| items.contains(*i)).collect(),
             None if lists.contains(&local) => continue,
-            _ => items.clone(),
+            None => items.clone(),
         };
         let now = FileState::read(&local, FileState::Missing).fingerprint();
-        changes.add(
-            format!("{} {verb}", path.display()),
-            format!("{root} {now:?}"),
-            affected.iter(),
-        );
+        changes.add(description, format!("{root} {now:?}"), affected.iter());
     }
     Ok(())
 }

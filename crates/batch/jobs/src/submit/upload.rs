@@ -266,7 +266,7 @@ pub fn abbreviate(digest: &str) -> String {
 }
 
 /// Makes a host program such as `.venv/bin/python` absolute, because its environment stays here.
-fn anchor_program(directory: &Path, job: &mut Job) {
+pub(crate) fn anchor_program(directory: &Path, job: &mut Job) {
     let Some(name) = find_program(job).filter(|_| uses_host(job)) else { return };
     let path = directory.join(&name);
     if name.contains("/bin/")

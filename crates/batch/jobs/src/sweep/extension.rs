@@ -27,7 +27,7 @@ use crate::{
         set_variable,
     },
     build::{
-        rerun::{check_indexes, format_name, narrow, rename, runs_items_separately},
+        rerun::{format_name, narrow, rename, runs_items_separately},
         spec::CommandSpec,
     },
     control::ensure_not_held,
@@ -125,9 +125,6 @@ impl Sweep {
         items: &mut ItemList,
         selection: &ItemSelection,
     ) -> Result<Remainder, Failure> {
-        if let ItemSelection::Indexes(indexes) = selection {
-            check_indexes(job, self.name(), indexes)?;
-        }
         let newest = &self.newest;
         // A copy of the newest Job has its offset, which only a partial rerun needs.
         set_variable(job, INDEX_OFFSET_VARIABLE, None);
@@ -230,7 +227,7 @@ impl Sweep {
             let own = ItemList::from_job(&newest.job, items.number).indexes;
             succeeded.extend(items.indexes.difference(&own).iter());
         } else if parts.last().is_some_and(|oldest| oldest.run.continuation.previous.is_some()) {
-            self.reader.client.warn(&format!(
+            self.reader.client.warn_once(&format!(
                 "the record of an earlier run of job/{} is gone, so its items count as \
                  not done",
                 self.name()

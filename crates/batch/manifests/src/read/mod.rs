@@ -11,7 +11,6 @@ pub(crate) use parse::parse;
 pub(crate) use parse::parse_template;
 use piecework_client::untyped::{Failure, Reporter};
 use serde_json::Value;
-use tokio::sync::oneshot;
 
 use crate::document::Document;
 
@@ -60,15 +59,4 @@ pub fn parse_for_test(text: &str) -> Vec<Document> {
     let parsed = parse::parse("test.yaml", text);
     assert!(parsed.errors.is_empty(), "{:?}", parsed.errors);
     parsed.documents
-}
-
-/// Unlike `spawn_blocking`, this does not make the runtime wait for the thread at shutdown.
-pub async fn read_on_thread<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    let (sender, receiver) = oneshot::channel();
-    std::thread::spawn(move || {
-        let _ = sender.send(read());
-    });
-    receiver.await.unwrap_or_else(|_| Err(Failure::usage("failed to read the input")))
 }
