@@ -28,10 +28,11 @@ pub(crate) enum Mode {
 }
 
 /// Opens or creates a file, and waits for its lock.
+///
+/// The file is closed between attempts. An NFS client can lose track of a lock (seen with Linux
+/// 6.12), and the server then keeps it for as long as that client has the file open.
 pub(crate) fn open(path: &Path, mode: Mode) -> io::Result<File> {
-    let file = create(path)?;
-    acquire(&file, mode)?;
-    Ok(file)
+    poll(|| try_open(path, mode))
 }
 
 /// Opens or creates a file, and locks it exclusively until it is closed.
@@ -40,12 +41,14 @@ pub(crate) fn open(path: &Path, mode: Mode) -> io::Result<File> {
 ///
 /// Fails if it is in use, or cannot be opened or locked.
 pub fn try_lock_file(path: &Path) -> Result<File, TryLockError> {
-    let file = create(path).map_err(TryLockError::Error)?;
-    try_acquire(&file, Mode::Exclusive).map(|()| file)
+    try_open(path, Mode::Exclusive)
 }
 
-fn create(path: &Path) -> io::Result<File> {
-    File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+fn try_open(path: &Path, mode: Mode) -> Result<File, TryLockError> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false).mode(0o600);
+    let file = options.open(path).map_err(TryLockError::Error)?;
+    try_acquire(&file, mode).map(|()| file)
 }
 
 /// Locks an existing file, unless it is in use.
@@ -58,27 +61,33 @@ pub(crate) fn claim_unused(path: &Path) -> Option<File> {
     try_acquire(&file, Mode::Exclusive).is_ok().then_some(file)
 }
 
+/// Waits for the lock of a file that this process has just created.
 pub(crate) fn acquire(file: &File, mode: Mode) -> io::Result<()> {
+    poll(|| try_acquire(file, mode))
+}
+
+fn poll<T>(try_lock: impl Fn() -> Result<T, TryLockError>) -> io::Result<T> {
     for attempt in 1..=MAX_ATTEMPTS {
         let delay = Duration::from_millis(attempt).min(MAX_DELAY);
-        match try_acquire(file, mode) {
+        match try_lock() {
             #[allow(clippy::disallowed_methods, reason = "see MAX_DELAY")]
             Err(TryLockError::WouldBlock) => std::thread::sleep(delay),
-            Err(TryLockError::Error(error)) => {
-                let message = format!("file locks do not work ({error}); use a local --data-dir");
-                return Err(io::Error::new(error.kind(), message));
-            }
-            Ok(()) => return Ok(()),
+            result => return Ok(result?),
         }
     }
     Err(io::Error::new(ErrorKind::TimedOut, "another process keeps it locked"))
 }
 
 fn try_acquire(file: &File, mode: Mode) -> Result<(), TryLockError> {
-    let kind = match mode {
-        Mode::Shared => file.try_lock_shared().map(|()| libc::F_RDLCK)?,
-        Mode::Exclusive => file.try_lock().map(|()| libc::F_WRLCK)?,
+    let (result, kind) = match mode {
+        Mode::Shared => (file.try_lock_shared(), libc::F_RDLCK),
+        Mode::Exclusive => (file.try_lock(), libc::F_WRLCK),
     };
+    if let Err(TryLockError::Error(error)) = result {
+        let message = format!("file locks do not work ({error}); use a local --data-dir");
+        return Err(TryLockError::Error(io::Error::new(error.kind(), message)));
+    }
+    result?;
     if piecework_fs::is_network_file(file) {
         return Ok(());
     }

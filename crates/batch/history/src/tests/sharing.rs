@@ -1,5 +1,7 @@
 //! An archive that several hosts use.
 
+use rustix::fs::inotify;
+
 use super::*;
 
 #[test]
@@ -25,6 +27,22 @@ fn file_server_respects_the_locks_of_nfs_clients() {
     assert!(lock::claim_unused(file.path()).is_some());
     rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockShared).unwrap();
     assert!(lock::claim_unused(file.path()).is_none());
+}
+
+#[test]
+fn waiter_does_not_keep_the_lock_file_open() {
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().join("lock");
+    let _holder = lock::open(&path, lock::Mode::Exclusive).unwrap();
+    let events = inotify::init(inotify::CreateFlags::CLOEXEC).unwrap();
+    inotify::add_watch(&events, &path, inotify::WatchFlags::OPEN).unwrap();
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| lock::open(&path, lock::Mode::Exclusive));
+        rustix::io::read(&events, &mut [0; 256]).unwrap();
+        // Only a waiter that opens the file again can get away from the holder.
+        fs::remove_file(&path).unwrap();
+        waiter.join().unwrap().unwrap();
+    });
 }
 
 #[test]
