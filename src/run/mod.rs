@@ -345,6 +345,11 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
     let mut request = build_request(&target, &server, &caller, connection.as_ref(), printing);
     request.upload.clone_from(&selection.changes.upload);
     request.submit.detach = detach;
+    if let Some(directory) = &temporary.directory {
+        // The rerun is planned before its server starts, and compares the image that it would run.
+        request.submit.image_dir = Some(directory.join("images"));
+        request.submit.images_from = temporary.engine.images_from;
+    }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let preparing = submission::prepare_rerun(client, &selection, &mut request);
     let Some(mut workload) = unless_interrupted(preparing, &mut interrupts).await? else {

@@ -87,6 +87,8 @@ fn a_rebuild_replaces_an_import_and_makes_results_stale() {
             exits 2 resume --array 1-2
             grep 'the image app:1 has changed (2 items)' err
             piecework rerun $place --index 1 | equals one
+            exits 0 piecework rerun $place --index 1 --image app:1 --dry-run
+            grep 'the image app:1 has changed (1 item)' err
             resume --array 1-2 --stale rerun | xargs | equals 'two two'
         done
     "#;

@@ -38,7 +38,7 @@ pub struct SubmitRequest {
     pub warning_file: Option<PathBuf>,
     /// The image store of the server's node, if that is on this machine.
     pub image_dir: Option<PathBuf>,
-    /// The `--images-from` of a temporary server that a dry run does not start.
+    /// The `--images-from` of a temporary server that has not started.
     pub images_from: Option<Engine>,
     /// Set if nothing follows the Jobs after their creation.
     pub detach: bool,
