@@ -186,6 +186,77 @@ fn a_partial_rerun_compares_its_new_upload() {
 }
 
 #[host_test(Root)]
+fn a_partial_rerun_compares_its_new_image() {
+    let shell = Shell::with_busybox(Account::Root);
+    piecework_images::write_empty_layout(&shell.path("empty")).unwrap();
+    let script = r#"
+        piecework image import ../../layout --name app
+        exits 1 piecework run --name a --image app --array 0-2 -- test {} != 2
+        exits 1 piecework rerun a --failed --image app
+        grep stale err && false
+        piecework image import ../../empty --name app
+        exits 1 piecework rerun a --failed
+        grep stale err && false
+        piecework rerun a --failed --image app 2> err && false
+        grep 'the image app has changed (2 items)' err"#;
+    shell.check(script);
+}
+
+#[host_test(Root)]
+fn a_partial_rerun_of_a_manifest_compares_its_variables_and_upload() {
+    let script = r#"
+        mkdir project
+        echo 'test $JOB_COMPLETION_INDEX != 2' > project/s.sh
+        trap 'piecework server --stop' EXIT
+        piecework run --attach --name source --image busybox --upload project -- true
+        snapshot=$(piecework get job source -o yaml | sed -n 's|^ *piecework.dev/upload: ||p')
+        cat > job.yaml <<EOF
+            apiVersion: batch/v1
+            kind: Job
+            metadata: {name: a, annotations: {piecework.dev/upload: $snapshot}}
+            spec:
+              completionMode: Indexed
+              completions: 3
+              backoffLimitPerIndex: 0
+              template:
+                spec:
+                  restartPolicy: Never
+                  containers: [{name: main, image: busybox, command: [sh, s.sh]}]
+EOF
+        exits 1 piecework run --attach job.yaml
+        exits 1 piecework rerun a --failed
+        grep stale err && false
+        echo 'test $JOB_COMPLETION_INDEX != 2 -o "$SEED"' > project/s.sh
+        exits 1 piecework rerun a --failed --upload project
+        grep 's.sh has changed (2 items)' err
+        exits 1 piecework rerun a --failed
+        grep 'an earlier rerun has changed the upload or the image (2 items)' err
+        exits 0 piecework rerun a --failed --env SEED=2
+        grep -e '--env SEED has changed (2 items)' err
+        exits 0 piecework rerun a --index 0
+        grep 'warning: 1 of 2 results may be stale' err
+        exits 0 piecework rerun a
+        exits 0 piecework rerun a --index 0
+        ! grep stale err"#;
+    Shell::with_busybox(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn a_partial_rerun_uploads_the_ignored_inputs_of_all_items() {
+    let script = r#"
+        mkdir project
+        echo '*.txt' > project/.gitignore
+        echo 'echo found' > project/a.txt
+        echo false > project/b.txt
+        exits 1 piecework run --name a --host --upload project --each f=a.txt,b.txt -- sh {}
+        exits 1 piecework rerun a --failed --upload project
+        grep stale err && false
+        exits 1 piecework rerun a --index 0
+        equals found < out"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
 fn a_resume_remembers_the_doubt_of_a_partial_rerun() {
     let script = r#"
         mkdir project

@@ -84,6 +84,28 @@ fn a_members_job_gets_neither_the_directory_nor_the_input_of_the_caller() {
 }
 
 #[host_test(Root)]
+fn a_partial_rerun_compares_the_options_of_a_members_job_but_reads_none_of_its_files() {
+    let team = Team::start(&[]);
+    team.bob.ok("echo 'test $1 != 2' > s.sh
+        ! piecework run --attach --name a --host --array 0-2 -- sh s.sh {}
+        ! piecework run --attach --name b --image busybox --array 0-2 -- test {} != 2
+        echo true > s.sh");
+    check_as_root(
+        &team,
+        r#"
+        exits 0 piecework rerun a -n bob --failed
+        grep "the inputs of another user's Job are not compared (2 items)" err
+        grep 's.sh has changed' err && false
+        grep 'repeat this command without --failed' err
+        exits 1 piecework rerun b -n bob --failed
+        grep stale err && false
+        exits 1 piecework rerun b -n bob --failed --env SEED=2
+        grep -e '--env SEED has changed (2 items)' err
+        "#,
+    );
+}
+
+#[host_test(Root)]
 fn a_rerun_does_not_make_a_job_the_administrators_own() {
     let team = Team::start(&[]);
     check_as_root(

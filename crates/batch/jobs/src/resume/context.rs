@@ -23,11 +23,14 @@ use super::{
     files::FileView,
 };
 use crate::{
-    access::{find_annotation, job_spec, main_container, set_annotation, set_variable},
+    access::{
+        find_annotation, find_variable, job_spec, main_container, set_annotation, set_variable,
+    },
     build::{
         describe_command,
         files::read_relocation,
         host::runs_as,
+        portability,
         sources::Source,
         spec::{CommandSpec, ExecutionSpec, PolicySpec},
     },
@@ -47,7 +50,7 @@ pub(super) const UNRECORDED: &str =
     "an earlier run had no --name, so its files and variables are unknown";
 
 /// The value of [`DEPENDS_ON_ANNOTATION`].
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Context {
     /// A digest of each thing, by the words that name it in a message.
@@ -180,8 +183,10 @@ async fn read_version(client: &ApiClient, namespace: &str, name: &str) -> Result
 /// Returns the description and the evidence of each change from `earlier` to `job`, apart from
 /// files and the image.
 pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
-    let [Ok(old), Ok(new)] = [earlier, job].map(CommandSpec::from_job) else {
-        return vec![("an earlier run has no readable options".into(), String::new())];
+    let [old, new] = match [earlier, job].map(CommandSpec::from_job) {
+        [Ok(old), Ok(new)] => [old, new],
+        [Err(_), Err(_)] => return compare_manifests(earlier.clone(), job),
+        _ => return vec![("an earlier run has no readable options".into(), String::new())],
     };
     let mut descriptions =
         Vec::from_iter(old.list_differences(&new).iter().map(|flag| format!("{flag} has changed")));
@@ -217,6 +222,19 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
         }
     }
     changes
+}
+
+/// Like [`compare`], for the copy of a manifest. It has no options, but `--env` can change it.
+fn compare_manifests(mut earlier: Job, job: &Job) -> Vec<(String, String)> {
+    portability::restore(&mut earlier);
+    let [old, new] = [&earlier, job].map(main_container);
+    let names = BTreeSet::from_iter(new.env.iter().flatten().map(|variable| &variable.name));
+    names
+        .into_iter()
+        .filter(|name| !name.starts_with("PIECEWORK_"))
+        .filter(|name| find_variable(old, name) != find_variable(new, name))
+        .map(|name| (format!("--env {name} has changed"), String::new()))
+        .collect()
 }
 
 /// Keeps only the options that decide what an item computes.

@@ -1,6 +1,8 @@
 //! Makes the comparison of `--resume` for a rerun of some items. The user has chosen those, so a
 //! stale result among the others is a warning instead of an error.
 
+use std::collections::HashMap;
+
 use piecework_batch_api::{
     files::UPLOAD_DIRECTORY_ANNOTATION, history::JobOutcome, items::ItemIndexes, sweep::uses_resume,
 };
@@ -26,6 +28,8 @@ use crate::{
     sweep::{ItemList, Survey, Sweep},
 };
 
+const NOT_COMPARED: &str = "the inputs of another user's Job are not compared";
+
 /// Removes the downloaded results from the new upload of `rerun`, and warns if the results that it
 /// keeps are stale.
 ///
@@ -44,18 +48,22 @@ pub(crate) async fn keep_results(
     image: Option<&str>,
 ) -> Result<(), Failure> {
     let (client, newest) = (&sweep.reader.client, &sweep.newest.job);
-    let Some(caller) = &request.caller else { return Ok(()) };
     let is_command = CommandSpec::from_job(newest).is_ok();
     let repeats_all = runs_items_separately(rerun.job) != runs_items_separately(newest)
         || (is_gang(newest) && sweep.status().outcome != JobOutcome::Complete);
-    if repeats_all || (!is_command && rerun.upload.is_none()) {
+    if repeats_all {
         return Ok(());
     }
     let mut job = rerun.job.clone();
-    if let Some(directory) = find_annotation(rerun.job, UPLOAD_DIRECTORY_ANNOTATION) {
-        anchor_program(directory.as_ref(), &mut job);
+    // The paths in another user's Job are never read with the caller's rights.
+    let caller = request.caller.as_ref().filter(|_| is_command || rerun.upload.is_some());
+    let mut named = HashMap::new();
+    if caller.is_some() {
+        if let Some(directory) = find_annotation(rerun.job, UPLOAD_DIRECTORY_ANNOTATION) {
+            anchor_program(directory.as_ref(), &mut job);
+        }
+        named = files::list_named(&job, &items, rerun.inputs, caller)?;
     }
-    let named = files::list_named(&job, &items, rerun.inputs, Some(caller))?;
     let survey = sweep.survey(&mut job, &mut items, true).await?;
     let kept = survey.succeeded.difference(replaced);
     let resume = uses_resume(&job);
@@ -70,13 +78,14 @@ pub(crate) async fn keep_results(
     if let Some(upload) = &rerun.upload {
         comparison.compare_upload(upload, &context, &kept).await?;
     }
-    if is_command {
+    let recorded = kept.intersection(&list_recorded(&survey));
+    if let Some(caller) = caller.filter(|_| is_command) {
         record(client, &request.namespace, &mut job, caller).await?;
-        comparison.compare_command(&job, &kept);
-        comparison.compare_files(&job, &kept.intersection(&list_recorded(&survey)));
-        comparison.changes.remove(UNRECORDED);
+        comparison.compare_files(&job, &recorded);
     }
-    if let Some(image) = image.filter(|_| is_command) {
+    comparison.compare_command(&job, &kept);
+    comparison.changes.remove(UNRECORDED);
+    if let Some(image) = image {
         choose_for_rerun(&client.silence(), &mut job, Some(image))?;
         let current = CurrentImage::find(client, request, &job).await?;
         if current.is_known() {
@@ -90,18 +99,22 @@ pub(crate) async fn keep_results(
     comparison.changes.accept(Some(&context.accepted));
     let stale = comparison.changes.list_items();
     comparison.add_outdated(&context, Extent::Some, &kept);
-    let changes = comparison.changes;
+    let mut changes = comparison.changes;
     if rerun.upload.is_some() || image.is_some() {
         mark_outdated(&mut context, &survey, &kept, &stale);
     }
-    if is_command {
+    if context != Context::default() {
         // The submission replaces the digests with those of this Job.
         context.write(rerun.job);
+    }
+    let names_files = survey.iter().any(|(_, summary)| !summary.named_files.is_empty());
+    if request.caller.is_none() && (names_files || !context.digests.is_empty()) {
+        changes.add(NOT_COMPARED.into(), String::new(), recorded.iter());
     }
     let stale = changes.list_items().len();
     if stale > 0 {
         let results = count(kept.len().into(), "result");
-        let advice = describe_replacement(sweep, &survey);
+        let advice = describe_replacement(sweep, &survey, request);
         client.warn(&format!(
             "{stale} of {results} may be stale:{}\nThis rerun keeps those results.\n{advice}",
             changes.describe()
@@ -125,8 +138,11 @@ fn mark_outdated(context: &mut Context, survey: &Survey, kept: &ItemIndexes, sta
 }
 
 /// Says how to replace the stale results. Only `--resume` also replaces their collected files.
-fn describe_replacement(sweep: &Sweep, survey: &Survey) -> String {
-    if sweep.reader.history.is_none() || check_resumable(&sweep.newest.job, sweep.name()).is_err() {
+fn describe_replacement(sweep: &Sweep, survey: &Survey, request: &SubmitRequest) -> String {
+    let can_resume = request.caller.is_some()
+        && sweep.reader.history.is_some()
+        && check_resumable(&sweep.newest.job, sweep.name()).is_ok();
+    if !can_resume {
         return "To replace them, repeat this command without --failed or --index.".into();
     }
     let is_named = survey.iter().all(|(part, _)| Context::from_job(&part.run.job).is_some());
