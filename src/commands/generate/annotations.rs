@@ -228,8 +228,7 @@ const JOB: Section = Section {
         (sweep::OPTIONS_ANNOTATION, "The options of a command, for `--resume` and `rerun`."),
         (
             sweep::DEPENDS_ON_ANNOTATION,
-            "Digests of what a command's results depend on, and the paths of its lists of items, \
-             for `--resume`.",
+            "What the results depend on, and which of them are stale, for `--resume` and `rerun`.",
         ),
     ],
 };

@@ -242,6 +242,46 @@ EOF
 }
 
 #[host_test(Root)]
+fn a_partial_rerun_counts_the_completions_of_all_runs_of_a_manifest() {
+    let script = r#"
+        cat > job.yaml <<EOF
+            apiVersion: batch/v1
+            kind: Job
+            metadata: {name: a}
+            spec:
+              completions: 4
+              backoffLimit: 0
+              template:
+                spec:
+                  restartPolicy: Never
+                  volumes: [{name: here, hostPath: {path: "$PWD"}}]
+                  containers:
+                  - {name: first, image: busybox, command: ['true'], env: [{name: SEED, value: b}]}
+                  - name: second
+                    image: busybox
+                    command: [sh, -c, 'mkdir /here/1 || mkdir /here/2 || test "\$SEED"']
+                    volumeMounts: [{name: here, mountPath: /here}]
+EOF
+        exits 1 piecework run job.yaml
+        exits 1 piecework rerun a --failed
+        grep stale err && false
+        exits 0 piecework rerun a --failed --env SEED=b
+        grep 'warning: 2 of 2 results may be stale' err
+        grep -e '--env SEED has changed (2 items)' err"#;
+    Shell::with_busybox(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn new_limits_do_not_make_the_results_of_a_manifest_stale() {
+    let script = r#"
+        piecework run --name a --image busybox --array 0-2 --dry-run -- test {} != 2 > job.yaml
+        exits 1 piecework run job.yaml
+        exits 1 piecework rerun a --failed --cpus 1 --memory 64Mi
+        ! grep stale err"#;
+    Shell::with_busybox(Account::Root).check(script);
+}
+
+#[host_test(Root)]
 fn a_partial_rerun_uploads_the_ignored_inputs_of_all_items() {
     let script = r#"
         mkdir project

@@ -87,20 +87,20 @@ fn a_members_job_gets_neither_the_directory_nor_the_input_of_the_caller() {
 fn a_partial_rerun_compares_the_options_of_a_members_job_but_reads_none_of_its_files() {
     let team = Team::start(&[]);
     team.bob.ok("echo 'test $1 != 2' > s.sh
-        ! piecework run --attach --name a --host --array 0-2 -- sh s.sh {}
-        ! piecework run --attach --name b --image busybox --array 0-2 -- test {} != 2
+        piecework run --attach --name a --host --array 0-2 -- sh s.sh {} && false
+        piecework run --attach --name b --image busybox --array 0-2 -- test {} != 2 && false
         echo true > s.sh");
     check_as_root(
         &team,
         r#"
         exits 0 piecework rerun a -n bob --failed
-        grep "the inputs of another user's Job are not compared (2 items)" err
+        grep 'keeping 2 results without a check for changed inputs' err
         grep 's.sh has changed' err && false
-        grep 'repeat this command without --failed' err
         exits 1 piecework rerun b -n bob --failed
-        grep stale err && false
+        grep keep err && false
         exits 1 piecework rerun b -n bob --failed --env SEED=2
         grep -e '--env SEED has changed (2 items)' err
+        grep 'rerun all items' err
         "#,
     );
 }

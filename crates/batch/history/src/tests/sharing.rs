@@ -35,7 +35,7 @@ fn waiter_does_not_keep_the_lock_file_open() {
     let path = root.path().join("lock");
     let _holder = lock::open(&path, lock::Mode::Exclusive).unwrap();
     let events = inotify::init(inotify::CreateFlags::CLOEXEC).unwrap();
-    inotify::add_watch(&events, &path, inotify::WatchFlags::OPEN).unwrap();
+    inotify::add_watch(&events, &path, inotify::WatchFlags::CLOSE_WRITE).unwrap();
     std::thread::scope(|scope| {
         let waiter = scope.spawn(|| lock::open(&path, lock::Mode::Exclusive));
         rustix::io::read(&events, &mut [0; 256]).unwrap();

@@ -24,7 +24,8 @@ use super::{
 };
 use crate::{
     access::{
-        find_annotation, find_variable, job_spec, main_container, set_annotation, set_variable,
+        find_annotation, find_variable, job_spec, main_container, pod_spec, set_annotation,
+        set_variable,
     },
     build::{
         describe_command,
@@ -227,14 +228,14 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
 /// Like [`compare`], for the copy of a manifest. It has no options, but `--env` can change it.
 fn compare_manifests(mut earlier: Job, job: &Job) -> Vec<(String, String)> {
     portability::restore(&mut earlier);
-    let [old, new] = [&earlier, job].map(main_container);
-    let names = BTreeSet::from_iter(new.env.iter().flatten().map(|variable| &variable.name));
-    names
-        .into_iter()
-        .filter(|name| !name.starts_with("PIECEWORK_"))
-        .filter(|name| find_variable(old, name) != find_variable(new, name))
-        .map(|name| (format!("--env {name} has changed"), String::new()))
-        .collect()
+    let mut names = BTreeSet::new();
+    for (old, new) in pod_spec(&earlier).containers.iter().zip(&pod_spec(job).containers) {
+        // Variables with a source, such as the numbers of threads, can follow the limits.
+        let literal = new.env.iter().flatten().filter(|variable| variable.value_from.is_none());
+        let own = literal.map(|it| &it.name).filter(|name| !name.starts_with("PIECEWORK_"));
+        names.extend(own.filter(|name| find_variable(old, name) != find_variable(new, name)));
+    }
+    names.iter().map(|name| (format!("--env {name} has changed"), String::new())).collect()
 }
 
 /// Keeps only the options that decide what an item computes.

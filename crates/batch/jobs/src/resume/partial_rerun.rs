@@ -4,7 +4,10 @@
 use std::collections::HashMap;
 
 use piecework_batch_api::{
-    files::UPLOAD_DIRECTORY_ANNOTATION, history::JobOutcome, items::ItemIndexes, sweep::uses_resume,
+    files::UPLOAD_DIRECTORY_ANNOTATION,
+    history::JobOutcome,
+    items::{ItemIndexes, ItemRules},
+    sweep::uses_resume,
 };
 use piecework_client::untyped::Failure;
 use piecework_explain::text::count;
@@ -27,8 +30,6 @@ use crate::{
     submit::{request::SubmitRequest, upload::anchor_program},
     sweep::{ItemList, Survey, Sweep},
 };
-
-const NOT_COMPARED: &str = "the inputs of another user's Job are not compared";
 
 /// Removes the downloaded results from the new upload of `rerun`, and warns if the results that it
 /// keeps are stale.
@@ -55,16 +56,19 @@ pub(crate) async fn keep_results(
         return Ok(());
     }
     let mut job = rerun.job.clone();
-    // The paths in another user's Job are never read with the caller's rights.
-    let caller = request.caller.as_ref().filter(|_| is_command || rerun.upload.is_some());
+    // There is no caller for another user's Job, whose paths must not be read with these rights.
+    let caller = request.caller.as_ref();
     let mut named = HashMap::new();
-    if caller.is_some() {
+    if caller.is_some() && (is_command || rerun.upload.is_some()) {
         if let Some(directory) = find_annotation(rerun.job, UPLOAD_DIRECTORY_ANNOTATION) {
             anchor_program(directory.as_ref(), &mut job);
         }
         named = files::list_named(&job, &items, rerun.inputs, caller)?;
     }
-    let survey = sweep.survey(&mut job, &mut items, true).await?;
+    let mut survey = sweep.survey(&mut job, &mut items, true).await?;
+    if ItemRules::new(newest.clone(), false).counts_pods {
+        survey.number_completions();
+    }
     let kept = survey.succeeded.difference(replaced);
     let resume = uses_resume(&job);
     let mut context = Context { resume, ..Context::from_job(newest).unwrap_or_default() };
@@ -99,25 +103,30 @@ pub(crate) async fn keep_results(
     comparison.changes.accept(Some(&context.accepted));
     let stale = comparison.changes.list_items();
     comparison.add_outdated(&context, Extent::Some, &kept);
-    let mut changes = comparison.changes;
+    let changes = comparison.changes;
     if rerun.upload.is_some() || image.is_some() {
         mark_outdated(&mut context, &survey, &kept, &stale);
     }
     if context != Context::default() {
-        // The submission replaces the digests with those of this Job.
+        // If there is a caller, the submission replaces the digests with those of this Job.
         context.write(rerun.job);
     }
+    let results = count(kept.len().into(), "result");
+    let doubtful = changes.list_items().len();
     let names_files = survey.iter().any(|(_, summary)| !summary.named_files.is_empty());
-    if request.caller.is_none() && (names_files || !context.digests.is_empty()) {
-        changes.add(NOT_COMPARED.into(), String::new(), recorded.iter());
-    }
-    let stale = changes.list_items().len();
-    if stale > 0 {
-        let results = count(kept.len().into(), "result");
+    if doubtful > 0 {
         let advice = describe_replacement(sweep, &survey, request);
         client.warn(&format!(
-            "{stale} of {results} may be stale:{}\nThis rerun keeps those results.\n{advice}",
+            "{doubtful} of {results} may be stale:{}\nThis rerun keeps those results.\n{advice}",
             changes.describe()
+        ));
+    } else if caller.is_none()
+        && !recorded.is_empty()
+        && (names_files || !context.digests.is_empty())
+    {
+        client.warn(&format!(
+            "keeping {results} without a check for changed inputs, which is made only when the \
+             Job's owner reruns it in a terminal"
         ));
     }
     Ok(())
@@ -143,7 +152,7 @@ fn describe_replacement(sweep: &Sweep, survey: &Survey, request: &SubmitRequest)
         && sweep.reader.history.is_some()
         && check_resumable(&sweep.newest.job, sweep.name()).is_ok();
     if !can_resume {
-        return "To replace them, repeat this command without --failed or --index.".into();
+        return "To replace them, rerun all items, without --failed or --index.".into();
     }
     let is_named = survey.iter().all(|(part, _)| Context::from_job(&part.run.job).is_some());
     let name = if is_named { String::new() } else { format!("--name {} ", sweep.name()) };

@@ -71,6 +71,17 @@ impl Survey {
     pub fn iter(&self) -> impl Iterator<Item = (&SweepPart, &ItemSummary)> {
         self.parts.iter().zip(&self.summaries)
     }
+
+    /// Gives each success an index of its own, for a Job without indexes whose completions add up.
+    pub fn number_completions(&mut self) {
+        let mut total = 0;
+        for part in &mut self.parts {
+            let own = job_status(&part.run.job).succeeded.unwrap_or(0).unsigned_abs();
+            part.indexes = ItemIndexes::from_iter(total..total + own);
+            total += own;
+        }
+        self.succeeded = ItemIndexes::from_count(total);
+    }
 }
 
 /// Says that nothing can take the place of `job` before it has finished.
