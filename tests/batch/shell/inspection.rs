@@ -49,6 +49,22 @@ fn with_explains_the_jobs_only_if_its_command_fails() {
 }
 
 #[host_test(Root)]
+fn the_advice_against_retries_names_the_limit_that_the_job_uses() {
+    check(
+        r#"
+        kubectl create job a --image busybox --dry-run=client -o yaml -- false > a.yaml
+        for limit in backoffLimit backoffLimitPerIndex; do
+            options="--set job:spec.completionMode=Indexed --set job:spec.$limit=6"
+            piecework run a.yaml $options --set job:spec.completions=1 2> $limit.err &
+            eventually "grep -e '--set job:spec.$limit=0$' $limit.err"
+            kill $!
+            wait $! || true
+        done
+        "#,
+    );
+}
+
+#[host_test(Root)]
 fn a_pod_on_the_server_replaces_that_of_an_earlier_run_in_its_namespace() {
     check(
         r#"

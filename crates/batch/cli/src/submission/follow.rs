@@ -82,7 +82,7 @@ const IMAGE_HINT: &str = "waiting for an image: check its name and registry, or 
 const SUSPENDED_HINT: &str =
     "is suspended: waiting until spec.suspend is false; resume the Job, or press Ctrl-C to cancel";
 const RETRY_HINT: &str = "To stop waiting, press Ctrl-C. To run without retries, give `piecework \
-     run` the option --set job:spec.backoffLimit=0";
+     run` the option --set job:spec.";
 
 /// How far a Job is with the report of its first failed attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -252,7 +252,12 @@ impl JobFollower {
             && matches!(explanation.state, JobState::Waiting | JobState::Running)
             && !explanation.failures.is_empty()
         {
-            progress.inform(&format!("{explanation}{RETRY_HINT}"));
+            let hint = match job_spec(&job.job).backoff_limit_per_index {
+                None => format!("{RETRY_HINT}backoffLimit=0"),
+                Some(0) => "To stop waiting, press Ctrl-C.".into(),
+                Some(_) => format!("{RETRY_HINT}backoffLimitPerIndex=0"),
+            };
+            progress.inform(&format!("{explanation}{hint}"));
         }
     }
 
