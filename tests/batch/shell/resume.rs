@@ -175,7 +175,7 @@ fn a_partial_rerun_compares_its_new_upload() {
             grep 'an earlier rerun has changed the upload or the image (2 items)' err
             exits 0 piecework rerun $job --index 2 --env SEED=2
             grep -e '--env SEED has changed (2 items)' err
-            advice=$(sed -n 's/.* command with \(.*\)\.$/\1/p' err)
+            advice=$(sed -n 's/.* command with \(.*\)$/\1/p' err)
             exits 0 run $advice --env SEED=2
             cat made/* | xargs | equals 'new new new'
             exits 0 piecework rerun $job --failed
@@ -268,6 +268,26 @@ EOF
         exits 0 piecework rerun a --failed --env SEED=b
         grep 'warning: 2 of 2 results may be stale' err
         grep -e '--env SEED has changed (2 items)' err"#;
+    Shell::with_busybox(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn a_partial_rerun_compares_the_config_maps_that_it_reads_again() {
+    let script = r#"
+        piecework run --name a --image busybox --array 0-2 --dry-run -- test {} != 2 > job.yaml
+        echo '{apiVersion: v1, kind: ConfigMap, metadata: {name: rates}, data: {a: old}}' > rates.yaml
+        exits 1 piecework run job.yaml rates.yaml
+        echo '# A comment is no change.' >> rates.yaml
+        exits 1 piecework rerun a --failed
+        grep stale err && false
+        sed -i s/old/new/ rates.yaml
+        for _ in 1 2; do
+            exits 1 piecework rerun a --failed
+            grep 'configmap/rates has changed (2 items)' err
+        done
+        exits 1 piecework rerun a
+        exits 1 piecework rerun a --failed
+        ! grep stale err"#;
     Shell::with_busybox(Account::Root).check(script);
 }
 

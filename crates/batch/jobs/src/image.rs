@@ -278,7 +278,10 @@ pub(crate) fn choose_for_rerun(
 ) -> Result<(), Failure> {
     if let Some(image) = image {
         if find_reference(job).is_none() || is_reserved(image) {
-            return Err(Failure::usage("--image can only replace the --image of the earlier Job"));
+            return Err(Failure::usage(
+                "--image can only replace the --image of a command; for a manifest, edit it and use \
+                 `piecework run`",
+            ));
         }
         Reference::parse(image).map_err(|error| Failure::usage(error.to_string()))?;
         main_container_mut(job).image = Some(image.to_owned());

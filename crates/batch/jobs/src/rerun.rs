@@ -23,7 +23,7 @@ use crate::{
     caller::Caller,
     fields::{encode, is_command_job},
     manifest::write_job,
-    resume::{Resumption, keep_results},
+    resume::{Resumption, keep_results, record_config_maps},
     submit::{request::SubmitRequest, upload::Upload},
     sweep::{ItemList, ItemSelection, Sweep},
 };
@@ -49,8 +49,8 @@ pub struct Rerun {
     pub upload: Option<Upload>,
 }
 
-/// Builds a rerun. `request` has no caller for another user's Job. Reports a note and returns `None`
-/// if no item is left.
+/// Builds a rerun, which will be created beside the `supplied` objects. `request` has no caller for
+/// another user's Job. Reports a note and returns `None` if no item is left.
 ///
 /// # Errors
 ///
@@ -58,6 +58,7 @@ pub struct Rerun {
 pub async fn plan(
     sweep: &Sweep,
     spec: &RerunSpec,
+    supplied: &[Value],
     request: &SubmitRequest,
 ) -> Result<Option<Rerun>, Failure> {
     check(sweep, spec)?;
@@ -87,6 +88,9 @@ pub async fn plan(
     }
     if !changes.sources.is_empty() {
         items = ItemList::from_inputs(&job, &inputs);
+    }
+    if request.is_ephemeral_server {
+        record_config_maps(&mut job, supplied);
     }
     let replaced = match &spec.selection {
         ItemSelection::All => None,

@@ -51,8 +51,6 @@ pub async fn prepare(
         request.caller = None;
     }
     let caller = request.caller.as_ref();
-    let Some(rerun) = plan(&sweep, spec, request).await? else { return Ok(None) };
-    let Rerun { manifest: mut job, inputs, options, upload } = rerun;
     if files.is_empty() && request.is_ephemeral_server {
         if !is_command_job(&sweep.newest.job) {
             client.inform("repeating the Job as it was; after editing it, use `piecework run`");
@@ -64,6 +62,8 @@ pub async fn prepare(
     }
     let mut objects = read_supplied(client.clone(), files.clone()).await?;
     let companion_files = CompanionFiles::new(&files, objects.iter());
+    let Some(rerun) = plan(&sweep, spec, &objects, request).await? else { return Ok(None) };
+    let Rerun { manifest: mut job, inputs, options, upload } = rerun;
     if request.is_ephemeral_server {
         let missing = references::find_missing(&job, &objects);
         if !missing.is_empty() {

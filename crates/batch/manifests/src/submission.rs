@@ -61,6 +61,7 @@ use crate::{
     apply::{ApplyOutcome, apply_one, remove_resource_version},
     bare_pods,
     check::providers::list_job_pods,
+    companions::is_companion,
     definitions,
     document::Document,
     error::{INTERRUPTED, RunError},
@@ -126,6 +127,8 @@ impl<'a> Submission<'a> {
         reporter: &dyn Reporter,
     ) -> Result<Self, RunError> {
         let manifests = workload.companion_files.find_paths(workload.objects());
+        let is_recorded = |object: &&Value| is_companion(object) && object["kind"] == "ConfigMap";
+        let config_maps = Vec::from_iter(workload.objects().filter(is_recorded).cloned());
         let Workload {
             documents,
             is_generated,
@@ -176,6 +179,7 @@ impl<'a> Submission<'a> {
                 }
                 if let Some(paths) = manifests.as_ref().filter(|_| request.is_ephemeral_server) {
                     set_annotation(&mut typed, MANIFESTS_ANNOTATION, json!(paths).to_string());
+                    resume::record_config_maps(&mut typed, &config_maps);
                 }
                 if request.detach && reads_stdin(&typed) {
                     return Err(RunError::rejected(

@@ -16,7 +16,7 @@ use piecework_batch_api::{
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_snapshot::named_files::{self, FileState};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     changes::{Acceptance, compute_digest},
@@ -133,6 +133,23 @@ pub async fn record(
     Ok(())
 }
 
+/// Makes the manifest of a local run record the ConfigMaps among `objects`, which a rerun reads
+/// again. Secrets are left out, because a digest would allow guessing their values.
+pub fn record_config_maps(job: &mut Job, objects: &[Value]) {
+    let mut states = BTreeMap::<String, String>::new();
+    for object in objects.iter().filter(|object| object["kind"] == "ConfigMap") {
+        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        let contents = format!("{} {}", object["data"], object["binaryData"]);
+        // Several namespaces can have one of this name.
+        *states.entry(format!("configmap/{name}")).or_default() += &contents;
+    }
+    let digests = states.into_iter().map(|(name, state)| (name, compute_digest(&state))).collect();
+    let context = Context::from_job(job).unwrap_or_default();
+    if CommandSpec::from_job(job).is_err() && digests != context.digests {
+        Context { digests, ..context }.write(job);
+    }
+}
+
 /// Returns the variables, functions and programs of the caller that the command names.
 fn read_shell(
     options: &CommandSpec,
@@ -211,11 +228,16 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     let [old, new] = [old, new].map(remove_limits);
     let evidence = format!("{old:?} {new:?} {links:?}");
     let mut changes = Vec::from_iter(descriptions.into_iter().map(|text| (text, evidence.clone())));
-    let now = Context::from_job(job).unwrap_or_default().digests;
-    let Some(Context { digests: before, .. }) = Context::from_job(earlier) else {
-        changes.push((UNRECORDED.into(), evidence));
-        return changes;
-    };
+    match Context::from_job(earlier) {
+        Some(_) => changes.extend(compare_digests(earlier, job)),
+        None => changes.push((UNRECORDED.into(), evidence)),
+    }
+    changes
+}
+
+fn compare_digests(earlier: &Job, job: &Job) -> Vec<(String, String)> {
+    let [before, now] = [earlier, job].map(|it| Context::from_job(it).unwrap_or_default().digests);
+    let mut changes = Vec::new();
     for name in BTreeSet::from_iter(before.keys().chain(now.keys())) {
         let digests = (before.get(name), now.get(name));
         if digests.0 != digests.1 {
@@ -235,7 +257,8 @@ fn compare_manifests(mut earlier: Job, job: &Job) -> Vec<(String, String)> {
         let own = literal.map(|it| &it.name).filter(|name| !name.starts_with("PIECEWORK_"));
         names.extend(own.filter(|name| find_variable(old, name) != find_variable(new, name)));
     }
-    names.iter().map(|name| (format!("--env {name} has changed"), String::new())).collect()
+    let variables = names.iter().map(|name| (format!("--env {name} has changed"), String::new()));
+    variables.chain(compare_digests(&earlier, job)).collect()
 }
 
 /// Keeps only the options that decide what an item computes.

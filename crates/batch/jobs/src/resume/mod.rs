@@ -32,7 +32,10 @@ use self::{
     files::Naming,
     uploads::Collected,
 };
-pub use self::{context::record, shared_files::SharedFiles};
+pub use self::{
+    context::{record, record_config_maps},
+    shared_files::SharedFiles,
+};
 use crate::{
     access::job_spec,
     authorship::find_other_user,

@@ -108,7 +108,7 @@ pub(crate) async fn keep_results(
         mark_outdated(&mut context, &survey, &kept, &stale);
     }
     if context != Context::default() {
-        // If there is a caller, the submission replaces the digests with those of this Job.
+        // The submission replaces the digests with those that it records for this Job.
         context.write(rerun.job);
     }
     let results = count(kept.len().into(), "result");
@@ -156,7 +156,10 @@ fn describe_replacement(sweep: &Sweep, survey: &Survey, request: &SubmitRequest)
     }
     let is_named = survey.iter().all(|(part, _)| Context::from_job(&part.run.job).is_some());
     let name = if is_named { String::new() } else { format!("--name {} ", sweep.name()) };
-    format!("To replace them, repeat the `run` command with {name}--resume --stale rerun.")
+    format!(
+        "To replace them, repeat the `run` command with {name}--resume --stale rerun\nand any \
+         changes that you gave to `rerun`."
+    )
 }
 
 /// Returns the successes that have recorded their files. A first run without `--name` does not.

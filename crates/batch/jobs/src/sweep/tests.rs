@@ -77,7 +77,7 @@ impl Server {
     async fn rerun(&self, selection: ItemSelection, succeeded: u32) -> Option<Job> {
         let spec = RerunSpec { job: "a".into(), selection, changes: Default::default() };
         let sweep = self.find().await;
-        let mut manifest = plan(&sweep, &spec, &Default::default()).await.unwrap()?.manifest;
+        let mut manifest = plan(&sweep, &spec, &[], &Default::default()).await.unwrap()?.manifest;
         manifest["metadata"]["uid"] = format!("uid-{}", self.jobs.lock().len()).into();
         let completed = ItemIndexes::from_count(succeeded).to_string();
         let is_complete = manifest["spec"]["completions"] == succeeded;
