@@ -157,14 +157,14 @@ fn command_that_fills_the_disk_fails_once() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     // The node copies the binary there.
     let mebibytes = 300 + (fs::metadata(binary_path()).unwrap().len() >> 20);
-    for (name, thresholds, script) in [
-        (
-            "evicted",
-            "nodefs.available<100Mi",
-            "dd if=/dev/zero of=/big bs=1M count=180; sleep 100000",
-        ),
-        ("refused", "", "cat /dev/zero > /big"),
-    ] {
+    // A Pod is to blame only if it holds more than the threshold. The disk has over twice that much
+    // room, so this is true whenever the node notices the shortage.
+    let fill = "until [ $(df -Pm / | awk 'END { print $4 }') -lt 30 ]; do
+        dd if=/dev/zero bs=1M count=10 >> /big
+    done; sleep 100000";
+    for (name, thresholds, script) in
+        [("evicted", "nodefs.available<40Mi", fill), ("refused", "", "cat /dev/zero > /big")]
+    {
         let disk = SmallDisk::ext4(directory.path().join(name), &format!("{mebibytes}M"), &[]);
         import_busybox(&disk.0);
         let mut server = Server::start_in(&disk.0, &[&format!("--eviction-hard={thresholds}")]);
