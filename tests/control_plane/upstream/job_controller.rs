@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
-use futures::{StreamExt, TryStreamExt, future::join_all};
+use futures::{StreamExt, future::join_all};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::{
     Api, Client,
@@ -19,7 +19,7 @@ use piecework_fixture::{
 };
 use serde_json::{Value, json};
 
-use super::{build_client, difference};
+use super::{build_client, difference, watch::watch};
 
 const CONTROLLER_NAME: &str = "piecework.dev/job-controller";
 const INDEX_ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";
@@ -136,16 +136,10 @@ async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<
     let job = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
     let version =
         jobs.create(&PostParams::default(), &job).await.unwrap().metadata.resource_version.unwrap();
-    let mut job_events = jobs
-        .watch(&WatchParams::default().fields(&format!("metadata.name={name}")), &version)
-        .await
-        .unwrap()
-        .boxed();
-    let mut pod_events = pods
-        .watch(&WatchParams::default().labels(&format!("job-name={name}")), &version)
-        .await
-        .unwrap()
-        .boxed();
+    let by_name = WatchParams::default().fields(&format!("metadata.name={name}"));
+    let by_label = WatchParams::default().labels(&format!("job-name={name}"));
+    let mut job_events = watch(jobs, by_name, version.clone());
+    let mut pod_events = watch(pods.clone(), by_label, version);
     let mut attempts: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     // Exits are held back until the initial Pods exist. Otherwise a Job could finish before all of
     // them were created, and its counters would depend on timing.
@@ -155,8 +149,8 @@ async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<
     loop {
         tokio::select! {
             biased;
-            event = pod_events.try_next() => {
-                let WatchEvent::Added(pod) = event.unwrap().unwrap() else { continue };
+            event = pod_events.next() => {
+                let WatchEvent::Added(pod) = event.unwrap() else { continue };
                 let index = pod
                     .metadata
                     .annotations
@@ -176,8 +170,8 @@ async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<
                     }
                 }
             }
-            event = job_events.try_next() => {
-                let WatchEvent::Modified(job) = event.unwrap().unwrap() else { continue };
+            event = job_events.next() => {
+                let WatchEvent::Modified(job) = event.unwrap() else { continue };
                 let mut status = json!(job.status);
                 let Some(conditions) = status["conditions"].as_array_mut() else { continue };
                 if conditions.iter().any(|condition| {

@@ -18,6 +18,7 @@ mod same_command;
 mod shared_bucket;
 mod updates;
 mod variants;
+mod watch;
 mod workload_controllers;
 
 use std::path::Path;

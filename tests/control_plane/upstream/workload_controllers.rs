@@ -22,7 +22,7 @@ use piecework_fixture::{Server, kubernetes::Kubernetes};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use super::{build_client, difference};
+use super::{build_client, difference, watch::watch};
 
 /// Reports a stuck step with its state instead of hanging.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -60,7 +60,7 @@ struct Run<'a> {
     client: &'a Client,
     kind: &'a str,
     name: &'a str,
-    events: SelectAll<BoxStream<'static, kube::Result<WatchEvent<DynamicObject>>>>,
+    events: SelectAll<BoxStream<'static, WatchEvent<DynamicObject>>>,
     /// The generation of the latest write, or `None` before the workload is created.
     generation: Option<i64>,
     status: Value,
@@ -79,7 +79,7 @@ impl<'a> Run<'a> {
             let api = build_api(client, kind);
             let list = api.list(&ListParams::default().match_any()).await.unwrap();
             let version = list.metadata.resource_version.unwrap();
-            events.push(api.watch(&parameters, &version).await.unwrap().boxed());
+            events.push(watch(api, parameters.clone(), version));
         }
         let (generation, status, dependents, order) = Default::default();
         Run { client, kind, name, events, generation, status, dependents, order }
@@ -130,7 +130,7 @@ impl<'a> Run<'a> {
                 return;
             }
             match timeout_at(deadline, self.events.next()).await {
-                Ok(event) => self.observe(event.unwrap().unwrap()).await,
+                Ok(event) => self.observe(event.unwrap()).await,
                 Err(_) => panic!("{context}:\nexpected {expected}\n   found {actual}"),
             }
         }
