@@ -1,4 +1,7 @@
 //! A watch that lasts. A server may end one at any time, for example if its client is slow.
+//!
+//! This uses kube instead of piecework's client, so that the comparisons do not rely on the code
+//! that they test.
 
 use std::fmt::Debug;
 

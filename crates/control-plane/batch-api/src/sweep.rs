@@ -20,7 +20,8 @@ pub const MANIFESTS_ANNOTATION: &str = "piecework.dev/manifests";
 pub const COMMAND_LINE_ANNOTATION: &str = "piecework.dev/command-line";
 /// On a command: the options from which it was built, as JSON.
 pub const OPTIONS_ANNOTATION: &str = "piecework.dev/options";
-/// On a command that has a name: digests of what its results depend on, as JSON (ADR 0073).
+/// On a command that has a name, and on some manifests: digests of what the results depend on, as
+/// JSON (ADR 0073).
 pub const DEPENDS_ON_ANNOTATION: &str = "piecework.dev/depends-on";
 /// Repeats [`RERUN_OF_ANNOTATION`], by which Jobs cannot be selected.
 pub const RERUN_OF_LABEL: &str = RERUN_OF_ANNOTATION;
