@@ -17,7 +17,7 @@ PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 
 .PHONY: help build demo check lint unit doc test e2e test-cluster test-machine soak leaks fuzz \
 	bench dist test-dist deny schema ui ui-types test-ui screenshots bench-ui
-.PHONY: install test-all book chart bench-suites
+.PHONY: install test-ci test-all book chart bench-suites
 
 help: ## List the targets
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t16
@@ -79,6 +79,10 @@ chart: ## Regenerate the chart and table of results from testing/bench/results.j
 test: ## Prove each feature once, run the demo, and list what this host had to skip
 	@scripts/setup build check run test browser
 	scripts/test
+
+test-ci: ## Run every test but long searches, further variants and the longest comparisons
+	@scripts/setup build check run test test-all browser
+	scripts/test --ci
 
 test-all: ## Run every test: also variants, fault searches, guides, clusters and Kubernetes
 	@scripts/setup build check run test test-all browser
