@@ -111,7 +111,7 @@ pub fn guard(trial: Trial, requirements: &[Requirement]) -> Trial {
     let in_ci = env::var_os("CI").is_some_and(|value| !value.is_empty());
     if in_ci && missing.iter().any(|requirement| requirement.is_mandatory_in_ci()) {
         return Trial::test(trial.name(), move || {
-            Err(format!("{reason}; CI must run `make test-all` as root").into())
+            Err(format!("{reason}; CI must run `make test-ci` as root").into())
         });
     }
     // scripts/test collects these lines.

@@ -9,7 +9,7 @@ use crate::{Requirement, build_trial};
 pub enum Tier {
     /// `make test` and `make test-all`. The test is the one proof that its feature works.
     Smoke,
-    /// Only `make test-all`.
+    /// `make test-all`, and `make test-ci` unless `.config/nextest.toml` leaves the test out.
     Full,
 }
 
