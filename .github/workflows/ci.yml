@@ -44,6 +44,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          # `make test-dist` installs from this clone, and Cargo cannot fetch from a shallow one.
+          fetch-depth: 0
       - if: matrix.targets != 'dist test-dist'
         uses: actions/setup-node@v6
         with:
