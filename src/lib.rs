@@ -43,3 +43,6 @@ pub mod process;
 pub mod run;
 mod team;
 mod transfer;
+
+/// The version with the commit that it was built from, such as `0.2.0 (328fa2eb)`.
+const VERSION: &str = env!("FULL_VERSION");

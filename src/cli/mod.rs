@@ -47,7 +47,7 @@ pub const EXTERNAL_MANAGER: &str = "piecework.dev/job-controller";
 
 /// Kubernetes Jobs without the cluster.
 #[derive(Debug, Parser)]
-#[command(name = "piecework", version, propagate_version = true)]
+#[command(name = "piecework", version = crate::VERSION, propagate_version = true)]
 pub struct Arguments {
     /// Log more: -v adds messages from libraries, -vv adds debug messages.
     #[arg(short, long, action = clap::ArgAction::Count, global = true, display_order = 900)]
