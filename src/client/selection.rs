@@ -105,7 +105,7 @@ impl Selection {
     pub fn may_have_work(&self) -> bool {
         let Self::Directory { path, .. } = self else { return true };
         match read_state(path) {
-            Some(ServerState::Idle | ServerState::Stopped { has_work: false }) => false,
+            Ok(Some(ServerState::Idle | ServerState::Stopped { has_work: false })) => false,
             _ => path.join("kubeconfig").exists(),
         }
     }
@@ -119,7 +119,7 @@ impl Selection {
         let is_submission = matches!(purpose, Purpose::Submit { .. });
         let directory = match self {
             Self::Server(connection) => match &connection.data_dir {
-                Some(path) if is_submission && personal::exists(path) => path.clone(),
+                Some(path) if is_submission && personal::exists(path)? => path.clone(),
                 _ => return Ok(connection.track_submissions()),
             },
             Self::Directory { path, is_default } => {
@@ -127,7 +127,7 @@ impl Selection {
                 let may_create = (is_default || is_submission) && personal::is_unused(&path);
                 let argument = quote(&path.to_string_lossy()).to_string();
                 ensure!(
-                    may_create || personal::exists(&path),
+                    may_create || personal::exists(&path)?,
                     "no server is running for {}: start one with `piecework server --data-dir \
                      {argument}`, or choose another with --kubeconfig or --context",
                     path.display()
@@ -157,7 +157,7 @@ impl Selection {
             LocalHistory::open(&path).is_some(),
             "no Job history was found in {directory}. {elsewhere}"
         );
-        if read_state(&path) == Some(ServerState::Stopped { has_work: true }) {
+        if read_state(&path)? == Some(ServerState::Stopped { has_work: true }) {
             print_warning(&personal::describe_stop(&path));
         }
         Ok(Connection {
@@ -277,8 +277,9 @@ fn find_server_directory(kubeconfig: &Path) -> Option<PathBuf> {
 /// so it is restarted even for a command that could do without it.
 async fn probe_directory(path: PathBuf, is_default: bool) -> anyhow::Result<Selection> {
     personal::hold(&path).await?;
+    launch::upgrade(&path).await?;
     let mut connection = probe_server(&path).await?;
-    if connection.is_none() && read_state(&path) == Some(ServerState::Active) {
+    if connection.is_none() && read_state(&path)? == Some(ServerState::Active) {
         // A killed server stops listening a moment before it has exited.
         let _ = tokio::time::timeout(PROBE_TIMEOUT, launch::wait_for_exit(&path)).await;
         if let Err(error) = launch::revive(&path).await {
@@ -295,7 +296,7 @@ async fn probe_directory(path: PathBuf, is_default: bool) -> anyhow::Result<Sele
 /// An open port is not enough, because the server of another directory may have taken it.
 async fn probe_server(directory: &Path) -> anyhow::Result<Option<Connection>> {
     let file = directory.join("kubeconfig");
-    let label = match personal::exists(directory) {
+    let label = match personal::exists(directory)? {
         true => "personal server".to_owned(),
         false => format!("server of {}", directory.display()),
     };

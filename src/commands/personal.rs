@@ -109,7 +109,7 @@ async fn stop(directory: &Path, options: &ServerOptions) -> anyhow::Result<()> {
              schedule, until {} or the next submission.",
             format_command("--start", directory)
         ));
-    } else if personal::exists(directory) || personal::is_unused(directory) {
+    } else if personal::exists(directory)? || personal::is_unused(directory) {
         print_note("The personal server is stopped, and no work is left.");
     } else {
         print_note(&format!("The server of {} is stopped.", directory.display()));

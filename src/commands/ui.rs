@@ -108,7 +108,7 @@ impl Source {
         }
         let Connection { client, server, data_dir, .. } = match &selection {
             // The dashboard needs the server to submit and rerun.
-            Selection::Directory { path, .. } if read_state(path) == Some(ServerState::Idle) => {
+            Selection::Directory { path, .. } if read_state(path)? == Some(ServerState::Idle) => {
                 selection.connect_to_server(Purpose::Use).await?
             }
             _ => selection.connect_to_history().await?,

@@ -69,8 +69,8 @@ const INHERITED_VARIABLES: [&str; 22] = [
 pub enum Purpose {
     /// It reads or controls what is there.
     Use,
-    /// It brings new work. That restarts a stopped server, and replaces one that is outdated or has
-    /// lower limits than a new one would.
+    /// It brings new work. That restarts a stopped server, and replaces one that has lower limits
+    /// than a new one would.
     Submit { uses_gpus: bool },
 }
 
@@ -95,7 +95,7 @@ async fn select_gpus(data_dir: &Path) -> anyhow::Result<()> {
     }
     match gpus::read(data_dir)? {
         Some(stored) if stored == wanted => return Ok(()),
-        Some(stored) if read_state(data_dir) == Some(ServerState::Active) => bail!(
+        Some(stored) if read_state(data_dir)? == Some(ServerState::Active) => bail!(
             "your personal server offers the GPUs in {}, but this command has {}; use the same \
              list, or first run {} to change it for all Jobs",
             gpus::format(&stored),
@@ -104,7 +104,7 @@ async fn select_gpus(data_dir: &Path) -> anyhow::Result<()> {
         ),
         _ => {}
     }
-    if let Some(record) = ServerRecord::read(data_dir).filter(ServerRecord::is_running) {
+    if let Some(record) = ServerRecord::read_running(data_dir)? {
         reject_manual(&record, data_dir)?;
         terminate(&record).await?;
     }
@@ -133,10 +133,10 @@ pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
     if purpose == (Purpose::Submit { uses_gpus: true }) {
         select_gpus(data_dir).await?;
     }
-    let record = ServerRecord::read(data_dir);
+    let record = ServerRecord::read(data_dir)?;
     if let Some(record) = record.as_ref().filter(|record| record.is_running()) {
         reject_manual(record, data_dir)?;
-        if purpose == Purpose::Use || !announce_replacement(record, data_dir) {
+        if !announce_replacement(record, data_dir, purpose) {
             return Ok(false);
         }
         terminate(record).await?;
@@ -160,7 +160,7 @@ pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
     };
     print_note("Your personal server had ended unexpectedly, and has been restarted.");
     if let Some(names) =
-        ServerRecord::read(data_dir).and_then(|new| new.limits.list_lower(&earlier.limits))
+        ServerRecord::read(data_dir)?.and_then(|new| new.limits.list_lower(&earlier.limits))
     {
         warn_about_limits(&format!("before ({names})"), data_dir);
     }
@@ -175,7 +175,21 @@ pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
 pub async fn revive(data_dir: &Path) -> anyhow::Result<()> {
     let is_down =
         |record: ServerRecord| record.state != ServerState::Manual && !record.is_running();
-    if ServerRecord::read(data_dir).is_some_and(is_down) {
+    if ServerRecord::read(data_dir)?.is_some_and(is_down) {
+        start(data_dir, Purpose::Use).await?;
+    }
+    Ok(())
+}
+
+/// Replaces the directory's personal server if it is running as another build, whose API may differ.
+///
+/// # Errors
+///
+/// Fails like [`start`].
+pub async fn upgrade(data_dir: &Path) -> anyhow::Result<()> {
+    let is_other =
+        |record: ServerRecord| record.state != ServerState::Manual && record.is_other_build();
+    if ServerRecord::read_running(data_dir)?.is_some_and(is_other) {
         start(data_dir, Purpose::Use).await?;
     }
     Ok(())
@@ -183,14 +197,15 @@ pub async fn revive(data_dir: &Path) -> anyhow::Result<()> {
 
 /// Says why this process would start a better server than the running one, and returns whether it
 /// would. Warns of lower limits that it cannot remove.
-fn announce_replacement(record: &ServerRecord, data_dir: &Path) -> bool {
+fn announce_replacement(record: &ServerRecord, data_dir: &Path, purpose: Purpose) -> bool {
     let own = Limits::measure();
     // A unit has the limits that systemd gives it, whoever starts it.
     let is_unit = unit::is_installed(data_dir);
     let lower = record.limits.list_lower(&own).filter(|_| !is_unit);
     let can_start = is_unit || Enclosure::detect().is_none();
     let change = match lower {
-        _ if can_start && record.is_outdated() => "in this version".to_owned(),
+        _ if can_start && record.is_other_build() => format!("in version {}", crate::VERSION),
+        _ if purpose == Purpose::Use => return false,
         // Otherwise two shells would take turns in replacing it.
         Some(names) if can_start && own.list_lower(&record.limits).is_none() => {
             format!("with this shell's higher limits ({names})")
@@ -270,7 +285,7 @@ async fn spawn(data_dir: &Path) -> anyhow::Result<()> {
         .stdout(Stdio::null())
         .stderr(open_for_append(&data_dir.join(LOG_FILE))?)
         .spawn()?;
-    while !ServerRecord::read(data_dir).is_some_and(|record| record.is_running()) {
+    while ServerRecord::read_running(data_dir)?.is_none() {
         if let Some(status) = child.try_wait()? {
             bail!("it has ended ({status})");
         }
@@ -292,15 +307,15 @@ fn read_from(path: &Path, offset: u64) -> io::Result<String> {
 ///
 /// Fails if the directory's server is not a personal one, or cannot be signalled.
 pub async fn stop(data_dir: &Path) -> anyhow::Result<bool> {
-    if ServerRecord::read(data_dir).is_none() {
+    if ServerRecord::read(data_dir)?.is_none() {
         return Ok(false);
     }
     let _lock = lock_control(data_dir).await?;
-    if let Some(record) = ServerRecord::read(data_dir).filter(ServerRecord::is_running) {
+    if let Some(record) = ServerRecord::read_running(data_dir)? {
         reject_manual(&record, data_dir)?;
         terminate(&record).await?;
     }
-    let has_work = match read_state(data_dir) {
+    let has_work = match read_state(data_dir)? {
         None | Some(ServerState::Manual) => return Ok(false),
         Some(ServerState::Stopped { has_work }) => has_work,
         Some(state) => state == ServerState::Active,
@@ -316,7 +331,7 @@ pub async fn stop(data_dir: &Path) -> anyhow::Result<bool> {
 /// Fails if systemd would restart it, or if it cannot be signalled.
 pub async fn stop_manual(data_dir: &Path) -> anyhow::Result<()> {
     let is_manual = |record: &ServerRecord| record.state == ServerState::Manual;
-    let record = ServerRecord::read(data_dir).filter(is_manual).filter(ServerRecord::is_running);
+    let record = ServerRecord::read_running(data_dir)?.filter(is_manual);
     let Some(record) = record else { return Ok(()) };
     if let Some(command) = survival::find_stop_command(record.process.pid) {
         bail!("systemd would restart the server of {}; first run `{command}`", data_dir.display());
@@ -338,7 +353,7 @@ fn reject_manual(record: &ServerRecord, data_dir: &Path) -> anyhow::Result<()> {
 
 /// Returns when the directory's server is not running.
 pub async fn wait_for_exit(data_dir: &Path) {
-    while ServerRecord::read(data_dir).is_some_and(|record| record.is_running()) {
+    while let Ok(Some(_)) = ServerRecord::read_running(data_dir) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -52,7 +52,7 @@ pub fn reset() {
 }
 
 /// What a process can pass on to its children at most, by name. A higher number is always better.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Limits(BTreeMap<String, u64>);
 
 impl Limits {

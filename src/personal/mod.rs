@@ -22,7 +22,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use self::record::{ServerRecord, ServerState, read_state};
+use self::record::{ServerState, read_state};
 use crate::{
     client::print_note,
     config::{self, Environment},
@@ -45,12 +45,16 @@ pub fn locate(data_dir: PathBuf) -> PathBuf {
         return data_dir;
     }
     let local = data_dir::local::prepare(&data_dir).ok();
-    local.filter(|local| ServerRecord::read(local).is_some()).unwrap_or(data_dir)
+    local.filter(|local| local.join(record::FILE).exists()).unwrap_or(data_dir)
 }
 
 /// Returns whether the directory has a personal server, which need not be running.
-pub fn exists(data_dir: &Path) -> bool {
-    read_state(data_dir).is_some_and(|state| state != ServerState::Manual)
+///
+/// # Errors
+///
+/// Fails if its record is unreadable.
+pub fn exists(data_dir: &Path) -> anyhow::Result<bool> {
+    Ok(read_state(data_dir)?.is_some_and(|state| state != ServerState::Manual))
 }
 
 /// Returns whether the directory can get a personal server. It cannot if the user has run or
@@ -62,7 +66,7 @@ pub fn is_unused(data_dir: &Path) -> bool {
 
 /// Returns the file that keeps `submit` from repeating a warning, for a personal server.
 pub fn locate_warning_file(data_dir: &Path) -> Option<PathBuf> {
-    exists(data_dir).then(|| data_dir.join(WARNING_FILE))
+    exists(data_dir).ok()?.then(|| data_dir.join(WARNING_FILE))
 }
 
 /// Explains that `server --stop` has ended the directory's personal server.

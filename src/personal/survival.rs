@@ -51,7 +51,7 @@ impl<'a> Owner<'a> {
 /// Says what the directory's server is known to survive, and how to improve that. Returns `None`
 /// unless it is a running process of this user.
 pub fn describe(data_dir: &Path) -> Option<String> {
-    let record = ServerRecord::read(data_dir).filter(ServerRecord::is_running)?;
+    let record = ServerRecord::read_running(data_dir).ok()??;
     let cgroups = read_proc_file(record.process.pid, "cgroup").unwrap_or_default();
     let owner = Owner::from_cgroups(&cgroups);
     let verdict = match owner {

@@ -19,9 +19,22 @@ cp ../../bin/piecework ../../bin/new
 mv ../../bin/new ../../bin/piecework
 piecework wait $(piecework submit --host -- true)
 server_pid | equals $old
-sed -i 's/"version":"[^"]*"/"version":"0.0.0"/' ../data/server.json
-piecework wait $(piecework submit --host -- true)
+
+# Any command replaces the server of another build, even if that has the same version.
+cp ../../bin/piecework ../../bin/new
+echo >> ../../bin/new
+mv ../../bin/new ../../bin/piecework
+exits 0 piecework queue
+grep 'Restarting your personal server in version' err
 has_ended $old
+
+cp ../data/server.json record
+echo '{"state":' > ../data/server.json
+for command in queue 'submit --host -- true' 'server --stop'; do
+  exits 2 piecework $command
+  grep 'cannot read .*/server.json' err
+done
+cp record ../data/server.json
 
 touch go
 piecework wait a
