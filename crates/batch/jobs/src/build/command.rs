@@ -54,7 +54,8 @@ pub fn build(
     random: [u8; 5],
 ) -> Result<(Vec<ConfigMap>, Job), Failure> {
     let pod = build_pod_spec(options, grid, caller)?;
-    let name = options.name.clone().unwrap_or_else(|| generate_name(options, random));
+    let generate_name = || names::generate(&derive_name_prefix(options), random);
+    let name = options.name.clone().unwrap_or_else(generate_name);
     let mut job = Job {
         metadata: ObjectMeta {
             name: Some(name),
@@ -220,7 +221,12 @@ pub(super) fn list_policies(
     ]
 }
 
-fn generate_name(options: &CommandSpec, random: [u8; 5]) -> String {
+/// Returns whether `name` has the form that a Job with these options gets without `--name`.
+pub(crate) fn is_generated_name(options: &CommandSpec, name: &str) -> bool {
+    name.strip_prefix(&derive_name_prefix(options)).is_some_and(names::is_generated_suffix)
+}
+
+fn derive_name_prefix(options: &CommandSpec) -> String {
     let program =
         options.command.first().filter(|_| !options.keep_entrypoint).or(options.image.as_ref());
     let program = program.and_then(|script| script.split_whitespace().next());
@@ -231,7 +237,7 @@ fn generate_name(options: &CommandSpec, random: [u8; 5]) -> String {
         .take(MAX_PROGRAM_NAME_BYTES)
         .collect();
     let base = Some(base.trim_matches('-')).filter(|base| !base.is_empty()).unwrap_or("job");
-    names::generate(&format!("{base}-"), random)
+    format!("{base}-")
 }
 
 fn build_pod_spec(

@@ -44,7 +44,15 @@ impl Comparison<'_> {
     /// Compares the files outside the upload of `job` with what `items` have recorded. Blocks.
     pub fn compare_files(&mut self, job: &Job, items: &ItemIndexes) {
         let upload = find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION).map(AsRef::as_ref);
-        let emptied = files::compare(self.survey, items, self.named, upload, &mut self.changes);
+        let mut recorded = items.clone();
+        for (part, _) in self.survey.iter() {
+            if Context::from_job(&part.run.job).is_none() {
+                let own = part.indexes.intersection(items);
+                files::compare_times(&part.run, &own, self.named, upload, &mut self.changes);
+                recorded = recorded.difference(&own);
+            }
+        }
+        let emptied = files::compare(self.survey, &recorded, self.named, upload, &mut self.changes);
         warn(&self.sweep.reader.client, &emptied, |paths| {
             format!(
                 "what finished items wrote to {paths} is gone, and they will not write it again"

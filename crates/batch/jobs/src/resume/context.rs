@@ -9,6 +9,7 @@ use std::{
 };
 
 use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use piecework_batch_api::{
     extensions::JobExtensions, files::UPLOAD_DIRECTORY_ANNOTATION, items::Parameters,
     sweep::DEPENDS_ON_ANNOTATION,
@@ -28,6 +29,7 @@ use crate::{
         set_variable,
     },
     build::{
+        command::is_generated_name,
         describe_command,
         files::read_relocation,
         host::runs_as,
@@ -46,7 +48,7 @@ const PLACE_VARIABLES: [&str; 7] =
 const PLACE_PREFIXES: [&str; 4] = ["PIECEWORK_", "SLURM_", "PBS_", "LSB_"];
 /// An update of the system is not taken for a change of the work.
 const SYSTEM_DIRECTORIES: [&str; 4] = ["/bin", "/sbin", "/usr/bin", "/usr/sbin"];
-/// The change that stands for everything that a run without a [`Context`] depends on.
+/// The change that stands for everything that a run without `--name` depends on.
 pub(super) const UNRECORDED: &str =
     "an earlier run had no --name, so its files and variables are unknown";
 
@@ -225,12 +227,15 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     if read_relocation(earlier).links != links {
         descriptions.push("the links that leave the upload have changed".into());
     }
+    let had_no_name = is_generated_name(&old, &earlier.name_any());
     let [old, new] = [old, new].map(remove_limits);
     let evidence = format!("{old:?} {new:?} {links:?}");
     let mut changes = Vec::from_iter(descriptions.into_iter().map(|text| (text, evidence.clone())));
     match Context::from_job(earlier) {
         Some(_) => changes.extend(compare_digests(earlier, job)),
-        None => changes.push((UNRECORDED.into(), evidence)),
+        None if had_no_name => changes.push((UNRECORDED.into(), evidence)),
+        // The first release resumed without a record.
+        None => {}
     }
     changes
 }

@@ -22,7 +22,7 @@ use crate::{
     build::{host::runs_as, preview::visit_commands},
     caller::Caller,
     fields::{unescape, uses_host},
-    sweep::{ItemList, Survey},
+    sweep::{ItemList, Survey, SweepRun},
 };
 
 /// A file with one of these extensions that all items name is their code, not their output.
@@ -243,6 +243,31 @@ pub(super) fn compare(
         }
     }
     emptied
+}
+
+/// Like [`compare`], for a run that has not recorded its files, as in the first release. Only their
+/// modification times can tell. An item may have written any of them but its script. Blocks.
+pub(super) fn compare_times(
+    run: &SweepRun,
+    done: &ItemIndexes,
+    named: &HashMap<PathBuf, Naming>,
+    upload: Option<&Path>,
+    changes: &mut Changes,
+) {
+    let created_at = run.job.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    for (path, naming) in named {
+        let is_input = naming.role == Role::Unknown
+            && !upload.is_some_and(|directory| path.starts_with(directory))
+            && !is_own_output(path);
+        let file = path.metadata().ok().filter(|file| is_input && file.is_file() && file.len() > 0);
+        let used_until = run.finished_at.filter(|_| !naming.is_script).or(created_at);
+        if let Some(file) = file
+            && used_until.is_some_and(|time| file.mtime() > time.as_second())
+        {
+            let items = naming.items.iter().copied().filter(|index| done.contains(*index));
+            changes.add(format!("{} has changed", show(path)), file.mtime().to_string(), items);
+        }
+    }
 }
 
 /// Lists the files outside the upload that hold what one of `items` has appended. Blocks.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::{TryStreamExt, future::LocalBoxFuture};
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -41,6 +42,7 @@ pub struct SweepRun {
     pub continuation: Continuation,
     /// The outcome of this Job alone.
     pub outcome: JobOutcome,
+    pub finished_at: Option<Timestamp>,
     /// Unset if only the history has the Job.
     pub exists: bool,
     /// Says what the history lacks, if the Job's `piecework run` was killed.
@@ -51,9 +53,11 @@ impl SweepRun {
     pub(super) fn decode(mut manifest: Value) -> Result<Self, Failure> {
         restore_original_ttls(&mut manifest);
         let job = decode(&manifest)?;
-        let outcome = determine_outcome(&job).map_or(JobOutcome::Active, |(outcome, _)| outcome);
+        let end = determine_outcome(&job);
+        let outcome = end.map_or(JobOutcome::Active, |(outcome, _)| outcome);
+        let finished_at = end.and_then(|(_, found)| Some(found.last_transition_time.as_ref()?.0));
         let continuation = Continuation::from_job(&job);
-        Ok(Self { continuation, job, manifest, outcome, exists: true, abandonment: None })
+        Ok(Self { continuation, job, manifest, outcome, finished_at, exists: true, abandonment: None })
     }
 
     /// Returns whether further items can finish.
@@ -153,7 +157,8 @@ impl RunReader {
             add_archived_successes(history, &record, &mut run.job).await?;
         }
         let abandonment = record.describe_abandonment();
-        Ok(SweepRun { outcome: record.outcome, exists: false, abandonment, ..run })
+        let finished_at = record.finished_at.or(record.deleted_at);
+        Ok(SweepRun { outcome: record.outcome, finished_at, exists: false, abandonment, ..run })
     }
 
     /// Reads a chunk of the `inputs` of a run.

@@ -21,6 +21,11 @@ pub fn generate(base: &str, random: [u8; 5]) -> String {
     name
 }
 
+/// Returns whether [`generate`] can have appended `text`.
+pub fn is_generated_suffix(text: &str) -> bool {
+    text.len() == 5 && text.bytes().all(|byte| SUFFIX_ALPHABET.contains(&byte))
+}
+
 const LABEL_RULE: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric \
      characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  \
      or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
