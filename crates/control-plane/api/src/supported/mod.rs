@@ -4,11 +4,13 @@
 //! tables are public so that `docs/reference/fields.md` can be generated from them. Purely
 //! informational fields, such as `ports` without a host port, are accepted.
 
+mod migration;
 mod rows;
 mod tree;
 
 use std::sync::LazyLock;
 
+pub use migration::remove_ignored_fields;
 use piecework_json::Value;
 pub use rows::{CLAIM, JOB, POD, SAFE_SYSCTLS, SERVICE, SUPPORTED_FIELDS, VOLUME};
 use tree::RestrictionTree;

@@ -205,9 +205,28 @@ fn rejects_the_protocols_of_probes_and_hooks() {
     }
     for container in containers {
         for list in ["containers", "initContainers"] {
-            assert_eq!(pod(json!({list: [container.clone()]})).len(), 1, "{list}: {container}");
+            let spec = json!({list: [container.clone()]});
+            assert_eq!(pod(spec.clone()).len(), 1, "{list}: {container}");
+
+            // A release has stored such Jobs.
+            let mut job = json!({"spec": {"template": {"spec": spec}}});
+            remove_ignored_fields(&mut job);
+            assert_eq!(check_job(&job), vec![], "{list}: {container}");
+            assert!(job.to_string().contains(r#""port":80"#), "{job}");
         }
     }
+}
+
+#[test]
+fn an_update_is_rejected_only_for_the_faults_that_it_adds() {
+    let kind = by_kind("v1", "Pod").unwrap();
+    let mut old = validation::fixtures::pod();
+    old["spec"]["os"] = json!({"name": "windows"});
+    let mut new = old.clone();
+    new["spec"]["activeDeadlineSeconds"] = json!(5);
+    assert_eq!(validation::validate_update(kind, &new, &old, &[]), vec![]);
+    new["spec"]["activeDeadlineSeconds"] = json!(-5);
+    assert!(!validation::validate_update(kind, &new, &old, &[]).is_empty());
 }
 
 #[test]

@@ -53,8 +53,8 @@ pub fn validate_create(kind: &Kind, object: &Value, extra: &[ExtraRules]) -> Vec
     dedup_errors(errors)
 }
 
-/// Validates an update. Unsupported fields are only rejected if the spec changed, so the metadata
-/// of a stored object stays editable.
+/// Validates an update. A fault that the stored spec already has is not reported, so an object
+/// stays usable when the rules become stricter.
 pub fn validate_update(
     kind: &Kind,
     new: &Value,
@@ -78,6 +78,11 @@ pub fn validate_update_with_warnings(
     let mut errors = check_rules(kind, new, Some(old), extra, warnings);
     if new["spec"] != old["spec"] {
         errors.extend(supported::check_object(kind, new));
+        // Custom objects have upstream's own rules for this.
+        if !errors.is_empty() && kind.custom().is_none() {
+            let stored = validate_create(kind, old, extra);
+            errors.retain(|error| !(error.path.starts_with("spec.") && stored.contains(error)));
+        }
     }
     dedup_errors(errors)
 }

@@ -5,9 +5,8 @@
 //! `/custom`, so no definition can reach a built-in object.
 
 use bytes::Bytes;
-use piecework_api::{autoscaler, defaults, events, kinds::Kind, status::Status};
+use piecework_api::{autoscaler, defaults, events, kinds::Kind, status::Status, supported};
 use piecework_json::{Map, Value};
-use piecework_serving::managed_fields;
 use piecework_store::{Entry, Revision};
 
 use super::{
@@ -141,9 +140,7 @@ pub(crate) fn decode(kind: &Kind, entry: &Entry) -> ApiResult<Value> {
     } else if kind.group == autoscaler::GROUP {
         autoscaler::convert(&mut object, &kind.version);
     }
-    // Older releases stored empty values, which would make an unchanged client write look like a
-    // change.
-    managed_fields::drop_empty(&mut object, kind);
+    supported::remove_ignored_fields(&mut object);
     defaults::apply(kind, &mut object);
     set_revision(&mut object, entry.mod_revision);
     Ok(object)

@@ -13,7 +13,7 @@ use piecework_json::Value;
 use super::shape::{self, ItemType};
 
 /// Drops all empty optional values.
-pub fn drop_empty(object: &mut Value, kind: &Kind) {
+pub(super) fn drop_empty(object: &mut Value, kind: &Kind) {
     drop_unless_in(None, object, kind);
 }
 

@@ -32,7 +32,6 @@ mod tests;
 
 pub use apply::{ApplyResult, apply, typed_patch_error};
 use compare::compare;
-pub use empty::drop_empty;
 pub use entries::MAX_UPDATE_ENTRIES;
 use entries::{ManagedFieldsEntry, Operation, RequestEntries};
 use piecework_api::{
