@@ -92,7 +92,7 @@ impl Continuation {
         record.sweep.clone().unwrap_or_else(from_name)
     }
 
-    /// The reruns of earlier versions have only their names.
+    /// The reruns that history formats 1 and 2 may hold have only their names.
     fn from_name(name: &str, is_rerun: bool) -> Self {
         let parts = name.rsplit_once(NAME_INFIX).filter(|_| is_rerun);
         let parts = parts.and_then(|(base, number)| Some((base, number.parse::<u32>().ok()?)));

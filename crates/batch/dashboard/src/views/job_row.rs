@@ -183,7 +183,7 @@ impl JobRow {
     }
 }
 
-/// The records of earlier versions have no start.
+/// The records that history formats 1 and 2 may hold have no start.
 fn find_start(JobRecord { metadata, totals, .. }: &JobRecord) -> Option<Timestamp> {
     totals.started_at.or((totals.succeeded_items > 0).then_some(metadata.creation_timestamp))
 }

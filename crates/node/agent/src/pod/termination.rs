@@ -130,11 +130,8 @@ fn plan_grace_deadline(
     now: Timestamp,
     actions: &mut Vec<PodAction>,
 ) -> Timestamp {
-    // Records from older versions have only `stopping_since`.
-    let existing = observed
-        .grace_ends_at
-        .or_else(|| observed.stopping_since.map(|since| saturating_add(since, grace)));
-    let deadline = existing.unwrap_or(Timestamp::MAX).min(saturating_add(now, grace));
+    let existing = observed.grace_ends_at.unwrap_or(Timestamp::MAX);
+    let deadline = existing.min(saturating_add(now, grace));
     if observed.grace_ends_at != Some(deadline) {
         actions.push(PodAction::EndGraceAt(deadline));
     }

@@ -119,17 +119,9 @@ struct ExecPlan {
 }
 
 impl ExecPlan {
-    /// Returns the container's cgroup for a controller, if it exists. Earlier versions used fewer
-    /// hierarchies.
-    fn find_cgroup(&self, controller: &str) -> Option<&str> {
-        if self.unified.is_some() {
-            return self.unified.as_deref();
-        }
-        let path = self.intent.cgroup_for(self.layout, controller);
-        self.layout
-            .directory(controller, path)
-            .is_some_and(|directory| directory.exists())
-            .then_some(path)
+    /// Returns the container's cgroup for a controller.
+    fn find_cgroup(&self, controller: &str) -> &str {
+        self.unified.as_deref().unwrap_or_else(|| self.intent.cgroup_for(self.layout, controller))
     }
 }
 
@@ -156,7 +148,7 @@ fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
     setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID)
         .context(|| "join the container's PID namespace".into())?;
     let cgroup =
-        hierarchy::open_clone_target(plan.layout, |controller| plan.find_cgroup(controller))?;
+        hierarchy::open_clone_target(plan.layout, |controller| Some(plan.find_cgroup(controller)))?;
     let work = |report: BorrowedFd<'_>| child_main(&plan, &streams, control, report);
     let child = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
     // Only the child may keep its ends of the pipes open.
@@ -226,7 +218,7 @@ fn install_stdio(
 
 fn enter(plan: &ExecPlan) -> Result<(), Error> {
     init::set_oom_score(plan.intent.spec.resources.oom_score_adj)?;
-    hierarchy::move_self(plan.layout, |controller| plan.find_cgroup(controller))?;
+    hierarchy::move_self(plan.layout, |controller| Some(plan.find_cgroup(controller)))?;
     let namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS

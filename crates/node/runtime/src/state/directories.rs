@@ -185,7 +185,7 @@ pub fn validate_id(id: &str) -> Result<&str, Error> {
 }
 
 /// Returns the ID of a root without an identity: its path's 64-bit FNV-1a hash.
-pub(super) fn hash_path(root: &Path) -> u64 {
+fn hash_path(root: &Path) -> u64 {
     root.as_os_str().as_encoded_bytes().iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })

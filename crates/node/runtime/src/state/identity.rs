@@ -13,10 +13,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    directories::hash_path,
-    records::{self, list_names},
-};
+use super::records::{self, list_names};
 use crate::{Error, error::Context as _, host::process::boot_id};
 
 const RECORD: &str = "identity.json";
@@ -54,8 +51,6 @@ impl RootIdentity {
         let previous = Self::read(root).context(step)?;
         let id = match &previous {
             Some(previous) if previous.inode == inode => previous.id,
-            // An earlier version started them.
-            None if has_pods => hash_path(root),
             _ => RandomState::new().hash_one(root),
         };
         let mut current = Self { id, cri_id: id, path: root.into(), inode, boot: boot_id().into() };
@@ -136,12 +131,5 @@ mod tests {
         replace_with_copy(&root);
         fs::create_dir_all(root.join("pods/p")).unwrap();
         assert_eq!(open(&root).unwrap().cri_id, before.cri_id);
-    }
-
-    #[test]
-    fn pods_of_an_earlier_version_keep_their_cgroups() {
-        let root = tempfile::tempdir().unwrap();
-        fs::create_dir_all(root.path().join("pods/p")).unwrap();
-        assert_eq!(open(root.path()).unwrap().id, hash_path(root.path()));
     }
 }

@@ -54,18 +54,12 @@ pub(crate) fn start(
 /// The state of the checkpoint thread.
 struct CheckpointWorker {
     connection: Connection,
-    page_bytes: u64,
     reservation: Option<WalReservation>,
 }
 
 impl CheckpointWorker {
     fn open(file: &Path, synced: bool, reservation: Option<WalReservation>) -> Result<Self, Error> {
-        let connection = connect(file, synced)?;
-        // Files created by older versions may use a different page size.
-        let page_bytes = connection
-            .pragma_query_value(None, "page_size", |row| row.get(0))
-            .map_or(PAGE_BYTES as u64, i64::cast_unsigned);
-        Ok(CheckpointWorker { connection, page_bytes, reservation })
+        Ok(CheckpointWorker { connection: connect(file, synced)?, reservation })
     }
 
     fn run(self, receiver: &Receiver<()>, restart_needed: &AtomicBool) {
@@ -93,7 +87,7 @@ impl CheckpointWorker {
             frames.map_err(|cause| Error::backend("checkpoint the write-ahead log", cause))?,
         )
         .unwrap_or(0);
-        let wal_bytes = frames.saturating_mul(self.page_bytes);
+        let wal_bytes = frames.saturating_mul(PAGE_BYTES as u64);
         if let Some(reservation) = &self.reservation {
             reservation.extend(wal_bytes);
         }
