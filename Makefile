@@ -45,12 +45,14 @@ test-dist: ## Install the results of `make dist` in minimal Debian roots and run
 
 check: lint unit ## Check formatting, lint and run the unit tests (no root needed)
 
-lint: $(if $(shell command -v actionlint),lint-workflows) ## Run rustfmt, ShellCheck and Clippy
+lint: lint-text ## Run every formatter and linter
+	$(CARGO) clippy $(WORKSPACE) --all-targets -- -D warnings
+
+.PHONY: lint-text
+lint-text: $(if $(shell command -v actionlint),lint-workflows) ## The same without Clippy
 	@scripts/setup build lint
 	$(CARGO) fmt --all --check
-	{ find tests -name '*.bash' -o -name '*.sh'; grep -rl '^#!/usr/bin/env bash' scripts; } |
-		xargs shellcheck --external-sources --severity warning
-	$(CARGO) clippy $(WORKSPACE) --all-targets -- -D warnings
+	scripts/lint
 
 .PHONY: lint-workflows reference
 lint-workflows: ## Check the GitHub workflows (requires actionlint and shellcheck)
@@ -66,8 +68,8 @@ unit: ## Run the unit tests
 	@scripts/setup build check
 	$(CARGO) nextest run $(WORKSPACE) --lib --bins
 
-doc: ## Build the API documentation and fail on broken links
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(WORKSPACE) --no-deps
+doc: ## Build the API documentation in target/doc, and fail on broken links
+	RUSTDOC="$(CURDIR)/scripts/lib/document-crate" $(CARGO) test $(WORKSPACE) --doc --no-fail-fast
 
 book: ## Build the user guide in target/book and check its links
 	@scripts/setup book
