@@ -31,6 +31,7 @@ mod sources;
 mod steering;
 mod terminal;
 mod transfer_faults;
+mod upgrades;
 mod usage;
 mod without_containers;
 mod work_directory;

@@ -1,0 +1,39 @@
+compare_results() {
+  for name in sweep local; do
+    exits 1 piecework results $name > /dev/null
+    cmp out ../expected/$name.out
+    exits 1 piecework results $name --dir "$1-$name"
+    diff -r "$1-$name" ../expected/$name
+  done
+}
+compare_results stopped
+grep 'personal server is stopped' err
+piecework image list | grep 'tiny.*1'
+
+piecework wait "$(piecework submit --host -- true)"
+compare_results started
+
+piecework cancel too-large
+piecework wait waiting
+equals once < ../runs-waiting
+piecework resume reader
+piecework wait reader
+piecework results reader | equals kept
+run=$(piecework trigger nightly)
+piecework wait "$run"
+piecework results "$run" | equals scheduled
+
+touch ../fixed-2
+exits 0 piecework submit --name sweep --resume --host --upload project --collect 'out/*' \
+  --array 1-4 -- sh item.sh {} sweep
+grep '2 of 4 done' err
+exits 1 piecework wait sweep
+touch ../fixed-4
+piecework rerun sweep --failed > /dev/null
+sort ../runs-sweep | xargs | equals '1 2 2 3 4 4 4'
+piecework results sweep --dir all
+cat all/out/{1,2,3,4}.txt | xargs | equals '1 1 2 1 2 3 1 2 3 4'
+
+piecework rerun local --failed > /dev/null
+sort ../runs-local | xargs | equals '1 2 2 3 4 4'
+piecework results local | grep -ac '^item' | equals 4
