@@ -1,13 +1,15 @@
 # shellcheck shell=bash
-# Leaves a stopped personal server with unfinished work, and what `results` prints for it.
+# Leaves a stopped personal server with unfinished work, and digests of its results.
 # It uses only options that every release has. scripts/format-sample runs it.
 set -euxo pipefail
-trap 'piecework server --stop' EXIT
+trap 'piecework server --shutdown || piecework server --stop' EXIT
 mkdir ../expected ../image project
 cat >../server.toml <<'END'
 allow-host-image = true
 history-max-age = "876000h"
 END
+
+piecework server --start
 
 # An imported image of one file.
 echo hello >../image/greeting
@@ -27,7 +29,8 @@ case $1 in 2 | 4) test -e "/mnt/fixed-$1" || { echo "broken $1"; exit 3; } ;; es
 mkdir -p out
 seq "$1" > "out/$1.txt"
 printf 'item %s\0\377\n' "$1"
-seq $(($1 * 9000))
+# The history keeps so much output in a file of its own.
+[ "$1 $2" != "3 local" ] || head -c 70000 /dev/urandom
 END
 piecework submit --name sweep --resume --host --upload project --collect 'out/*' --array 1-4 -- \
   sh item.sh {} sweep
@@ -77,8 +80,5 @@ for name in sweep local; do
   piecework results $name >../expected/$name.out || [ $? = 1 ]
   piecework results $name --dir ../expected/$name || [ $? = 1 ]
 done
-
-# A node refuses the state of another directory's Pods, which is what a copy of this one would have.
-piecework delete job/writer
-until [ -z "$(piecework get pods -o name --field-selector spec.nodeName=sample)" ] ||
-  ! piecework delete pods --field-selector spec.nodeName=sample; do sleep 0.1; done
+(cd ../expected && find . -type f | sort | xargs sha256sum) >../results.sha256
+rm -r ../expected

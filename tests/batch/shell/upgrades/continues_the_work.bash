@@ -1,10 +1,10 @@
-compare_results() {
+compare_results() { # compare_results DIR
   for name in sweep local; do
+    exits 1 piecework results $name --dir "$1/$name"
     exits 1 piecework results $name > /dev/null
-    cmp out ../expected/$name.out
-    exits 1 piecework results $name --dir "$1-$name"
-    diff -r "$1-$name" ../expected/$name
+    mv out "$1/$name.out"
   done
+  (cd "$1" && find . -type f | sort | xargs sha256sum) | diff - ../results.sha256
 }
 compare_results stopped
 grep 'personal server is stopped' err

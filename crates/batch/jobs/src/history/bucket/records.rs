@@ -230,4 +230,17 @@ mod tests {
         }
         assert_eq!(read(&mut log).await, [(2000, true)]);
     }
+
+    #[tokio::test]
+    async fn reads_a_record_of_the_first_release() {
+        let json = r#"[{"blobs":[],"entry":{"index":2,"pod":"a-2-pzqrc","podUid":"u",
+            "container":"main","containerRole":"Main","restart":0,"node":"n",
+            "createdAt":"2027-01-04T10:00:00Z","startedAt":"2027-01-04T10:00:01.456166535Z",
+            "finishedAt":"2027-01-04T10:00:02Z","exitCode":0,"reason":"Completed","failed":false,
+            "cpuMicroseconds":1595,"output":"Complete","outputBytes":0,"checksum":"0+0:00000000"}}]"#;
+        let bucket = Bucket::in_memory();
+        let key = format!("attempts/job/2/{}", Digest::of(json.as_bytes()).hex());
+        bucket.write(&key, json.into()).await.unwrap();
+        assert_eq!(read(&mut RecordLog::new(bucket, "job", None)).await, [(2, true)]);
+    }
 }
