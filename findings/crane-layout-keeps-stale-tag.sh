@@ -2,7 +2,7 @@
 # crane 0.21.6, skopeo 1.22.0: pulling a tag into an existing OCI layout appends an index entry
 # instead of replacing the one with that name. skopeo resolves a name to the first entry, so after
 # the tag has moved it reads the old image. piecework imports the last entry
-# (docs/concepts/images.md).
+# (docs/guide/images.md).
 #
 # Output seen:
 #   entries with the name: 2

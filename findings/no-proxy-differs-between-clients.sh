@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # curl 8.23.0, kubectl 1.34.3: the same NO_PROXY sends one through the proxy and the other past it,
 # in both directions, so curl cannot test a cluster's proxy settings. piecework follows kubectl
-# (docs/how-to/registries.md).
+# (docs/reference/configuration.md).
 #
 # Output seen:
 #   0.0.0.0:2 curl=proxy kubectl=direct

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Apptainer 1.4.5, skopeo 1.22.0: an image that is converted to SIF and back silently loses its
 # variables and command. Apptainer keeps them in scripts under /.singularity.d, which skopeo does
-# not read. piecework says so when it suggests the conversion (docs/concepts/images.md).
+# not read. piecework says so when it suggests the conversion (docs/guide/images.md).
 #
 # Output seen:
 #   before: [["MODE=fast"],["/tool"]]

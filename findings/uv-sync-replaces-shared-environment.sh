@@ -2,7 +2,7 @@
 # uv 0.14.0: concurrent `uv sync` commands in one project directory create its environment once.
 # In copies of that directory that share a new UV_PROJECT_ENVIRONMENT, each can delete the
 # environment that another has just created, although it matches. Run one after the other, they
-# reuse it. The items of a sweep are such copies, so docs/how-to/environments.md adds flock.
+# reuse it. The items of a sweep are such copies, so docs/guide/files.md adds flock.
 #
 # Output seen:
 #   removed in 10 rounds with one directory: 0

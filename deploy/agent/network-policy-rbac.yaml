@@ -1,6 +1,6 @@
 # Lets `piecework agent` enforce NetworkPolicies on a Kubernetes cluster. This is separate from
 # rbac.yaml because it reveals every Pod's spec to the nodes.
-# See docs/how-to/existing-cluster.md.
+# See docs/guide/kubernetes.md.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

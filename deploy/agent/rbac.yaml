@@ -1,6 +1,6 @@
 # Permissions that `piecework agent` needs on a Kubernetes cluster in addition to a kubelet's.
 # `piecework server` grants them automatically.
-# See docs/how-to/existing-cluster.md.
+# See docs/guide/kubernetes.md.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

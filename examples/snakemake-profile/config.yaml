@@ -1,4 +1,4 @@
-# Runs each Snakemake job as a piecework Job on this host. See docs/how-to/python-programs.md.
+# Runs each Snakemake job as a piecework Job on this host. See docs/guide/integrations.md.
 executor: cluster-generic
 # Snakemake finds these programs beside this file.
 cluster-generic-submit-cmd: submit

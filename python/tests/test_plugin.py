@@ -57,7 +57,7 @@ def run_pytest(tmp_path):
 
 
 def test_the_guide_example_passes(run_pytest):
-    guide = (Path(__file__).parents[2] / "docs/how-to/testing.md").read_text()
+    guide = (Path(__file__).parents[2] / "docs/guide/testing.md").read_text()
     assert "= 1 passed" in run_pytest(re.search(r"```python\n(.*?)```", guide, re.S)[1])
 
 

@@ -22,7 +22,7 @@ run_guide() {
   commands=$(awk -v heading="## $1" '
     /^## / { is_chosen = $0 == heading }
     /^```/ { is_code = $0 == "```sh"; next }
-    is_chosen && is_code' "$sources/docs/how-to/docker.md")
+    is_chosen && is_code' "$sources/docs/guide/docker.md")
   eval "${commands:?the guide has no commands under $1}"
 }
 

@@ -1,6 +1,6 @@
 //! Decides whether the Jobs that a command names are on the chosen server or in the local history.
 //!
-//! A name means the Job that was started last under it (docs/concepts/servers.md, "Job names").
+//! A name means the Job that was started last under it (docs/guide/queue.md, "Job names").
 
 use std::{ops::RangeInclusive, time::Duration};
 

@@ -2,7 +2,7 @@
 //!
 //! The order is `--kubeconfig`, `--context` or `--data-dir`, then `$KUBECONFIG`, then the team
 //! server for its members, then the user's own data directory. It is the same for every command, and
-//! does not depend on which servers are running (docs/concepts/servers.md).
+//! does not depend on which servers are running (docs/guide/queue.md).
 
 use std::{
     io::ErrorKind,

@@ -1,4 +1,4 @@
-//! Tests the steps of docs/how-to/several-hosts.md with a server and two agents, each in a
+//! Tests the steps of docs/guide/hosts.md with a server and two agents, each in a
 //! private network namespace.
 //!
 //! Covers joining, scheduling, networking, draining, agent crashes and partitions.
@@ -244,7 +244,7 @@ fn check_history(k: &Kubectl) {
 
 /// Runs the guide's commands that add a user and send that user's files to a node.
 fn check_added_user(server: &Server, home: &Path) {
-    let guide = include_str!("../../docs/how-to/several-hosts.md");
+    let guide = include_str!("../../docs/guide/hosts.md");
     let section = guide.split("\n## ").find(|text| text.starts_with("Adding users")).unwrap();
     let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
     let script =

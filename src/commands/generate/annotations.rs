@@ -291,7 +291,7 @@ const POLICY: Section = Section {
 
 const NODE: Section = Section {
     title: "Node annotations",
-    introduction: "See [Use GPUs and other devices](../how-to/gpus.md).",
+    introduction: "See [GPUs and distributed training](../guide/gpus.md).",
     rows: &[
         (
             extensions::DISABLED_DEVICES_ANNOTATION,

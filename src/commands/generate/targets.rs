@@ -8,7 +8,7 @@ pub fn render() -> String {
     let mut page = format!(
         "# Options by target\n\n{NOTICE}\n\n\
          A refused option ends the command with exit code 2, before a Job exists. See also\n\
-         [what differs on Kubernetes](../how-to/existing-cluster.md#submitting-jobs).\n\n\
+         [what differs on Kubernetes](../guide/kubernetes.md#submitting-jobs).\n\n\
          | Option | Local run | piecework server | Kubernetes |\n|---|---|---|---|\n"
     );
     for (flag, targets) in OPTIONS {

@@ -66,7 +66,7 @@ fn items_stay_inside_the_enclosing_cgroup() {
 #[host_test(Root, Program("sbatch"), Program("/usr/sbin/slurmctld"), Program("/usr/sbin/slurmd"))]
 fn slurm_guide_works_across_ended_allocations() {
     let shell = Shell::new(Account::Rootless);
-    let blocks = Page::read("docs/how-to/slurm.md").blocks;
+    let blocks = Page::read("docs/guide/hosts.md").into_section("Inside Slurm");
     let names = ["single", "server", "submit", "results", "shared"];
     for (name, block) in names.iter().zip(&blocks) {
         fs::write(shell.path(&format!("home/{name}")), &block.text).unwrap();

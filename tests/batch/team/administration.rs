@@ -103,8 +103,7 @@ fn a_drain_and_a_removal_end_although_a_member_resists() {
 fn the_administrator_follows_the_guide() {
     let mut team = Team::start(&NODE);
     team.alice.ok("piecework submit --name train --host -- sleep 600");
-    let mut blocks = Page::read("docs/how-to/administration.md").blocks;
-    blocks.retain(|block| !block.is_skipped);
+    let blocks = Page::read("docs/guide/team.md").into_section("Administration");
     check_blocks(&blocks, &mut build_root_shell(&team));
 
     // A restart reconciles the default roles, and must keep the rule for the operator.

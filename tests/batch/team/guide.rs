@@ -106,7 +106,7 @@ fn members_follow_the_guide_and_cannot_reach_each_other() {
     let directory = create_gpus();
     let gpus = directory.path().to_str().unwrap();
     let team = Team::start(&["--cdi-spec-dir", gpus]);
-    let blocks = Page::read("docs/how-to/shared-host.md").blocks.into_iter();
+    let blocks = Page::read("docs/guide/team.md").without_section("Administration").into_iter();
     let (skipped, blocks): (Vec<_>, Vec<_>) = blocks.partition(|block| block.is_skipped);
     let (for_members, for_administrator): (Vec<_>, Vec<_>) =
         blocks.into_iter().partition(|block| block.language == "console");

@@ -51,7 +51,7 @@ fn policy_limits_members_from_their_first_command() {
     let team = Team::start(&[]);
     let admin = team.admin();
     let bob = &team.bob;
-    let blocks = Page::read("docs/how-to/administration.md").blocks;
+    let blocks = Page::read("docs/guide/team.md").blocks;
     let policy = blocks.iter().find(|block| block.text.starts_with("# policy.yaml")).unwrap();
     let file = team.path().join("policy.yaml");
     fs::write(&file, &policy.text).unwrap();

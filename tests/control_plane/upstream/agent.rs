@@ -1,5 +1,5 @@
 //! `piecework agent` with real containers on a kubeadm control plane, which has Node and RBAC
-//! authorization and NodeRestriction. Follows docs/how-to/existing-cluster.md.
+//! authorization and NodeRestriction. Follows docs/guide/kubernetes.md.
 
 use std::process::Command;
 

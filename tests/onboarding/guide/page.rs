@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, mem, process::Command};
 
 use piecework_fixture::repository;
-use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
+use pulldown_cmark::{CodeBlockKind, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
 /// Starts a comment that says why the next code block is not executed.
 const SKIP_MARKER: &str = "<!-- not run: ";
@@ -13,6 +13,8 @@ pub struct CodeBlock {
     /// Empty if the block names no language.
     pub language: String,
     pub text: String,
+    /// The last second-level heading above the block, or empty if there is none.
+    pub section: String,
     pub is_skipped: bool,
 }
 
@@ -47,6 +49,7 @@ impl Page {
         let mut page = Page { path: path.to_owned(), ..Page::default() };
         let mut text = String::new();
         let mut language = String::new();
+        let mut section = String::new();
         let mut is_skipped = false;
         for event in Parser::new_ext(&markdown, Options::ENABLE_TABLES) {
             match event {
@@ -54,7 +57,12 @@ impl Page {
                     page.links.push(dest_url.into_string());
                 }
                 Event::Start(Tag::Heading { .. }) => text.clear(),
-                Event::End(TagEnd::Heading(_)) => page.add_anchor(&text),
+                Event::End(TagEnd::Heading(level)) => {
+                    page.add_anchor(&text);
+                    if level == HeadingLevel::H2 {
+                        section.clone_from(&text);
+                    }
+                }
                 Event::Start(Tag::CodeBlock(kind)) => {
                     text.clear();
                     if let CodeBlockKind::Fenced(name) = kind {
@@ -64,6 +72,7 @@ impl Page {
                 Event::End(TagEnd::CodeBlock) => page.blocks.push(CodeBlock {
                     language: mem::take(&mut language),
                     text: mem::take(&mut text),
+                    section: section.clone(),
                     is_skipped: mem::take(&mut is_skipped),
                 }),
                 Event::Text(part) => text.push_str(&part),
@@ -89,6 +98,19 @@ impl Page {
         let pages: Vec<_> = paths.lines().map(Page::read).collect();
         assert!(pages.len() > 50, "only {} pages were found", pages.len());
         pages
+    }
+
+    /// Returns the blocks under the second-level `heading`, of which there must be some.
+    pub fn into_section(mut self, heading: &str) -> Vec<CodeBlock> {
+        self.blocks.retain(|block| block.section == heading);
+        assert!(!self.blocks.is_empty(), "{} has no code under `{heading}`", self.path);
+        self.blocks
+    }
+
+    /// Returns the blocks that are not under the second-level `heading`.
+    pub fn without_section(mut self, heading: &str) -> Vec<CodeBlock> {
+        self.blocks.retain(|block| block.section != heading);
+        self.blocks
     }
 
     /// Adds the anchor that GitHub derives from a heading.

@@ -23,24 +23,32 @@ const USER: u32 = 65_534;
 /// The shell for pages that need no running server.
 const SHELL: &str = "bash";
 const SHELL_WITH_SERVER: &str = "piecework with --allow-host-image -- bash";
-/// The pages in docs/how-to that another test runs from their first command on.
-const GUIDES_WITH_OWN_TESTS: [&str; 14] = [
+const SHELL_WITH_HOST_SERVER: &str = "piecework with --allow-host-processes -- bash";
+/// The pages in docs/guide that another test runs from their first command on.
+const GUIDES_WITH_OWN_TESTS: [&str; 9] = [
     // `make test-machine` runs it.
     "docker",
-    "administration",
     "ci",
-    "cron",
-    "environments",
     "files",
-    "gnu-parallel",
-    "kind",
-    "operators",
+    "pipelines",
     "queue",
     "resume",
-    "shared-host",
-    "slurm",
+    "schedules",
     "sweeps",
+    "team",
 ];
+/// Pages in docs/guide, each with a section whose first command needs nothing above it.
+const SECTIONS_THAT_BEGIN_ANEW: [(&str, &str); 5] = [
+    ("gpus", "Distributed training"),
+    ("images", "Private registries"),
+    ("integrations", "submitit, Hydra and Snakemake"),
+    ("kubernetes", "Using a bucket"),
+    ("results", "The dashboard"),
+];
+/// The section of docs/guide/sweeps.md that runs without a server.
+const GNU_PARALLEL: &str = "Switching from GNU parallel";
+/// The section of docs/guide/files.md that needs uv and a server.
+const ENVIRONMENTS: &str = "Environments, models and data";
 
 /// Shell code and the output shown for it.
 struct Step {
@@ -91,11 +99,11 @@ fn create_workspace() -> TempDir {
     directory
 }
 
-/// Returns the blocks of a page that are meant to run.
-fn read_blocks(page: &str) -> Vec<CodeBlock> {
+/// Returns the blocks that are meant to run.
+fn remove_skipped(blocks: Vec<CodeBlock>) -> Vec<CodeBlock> {
     let (skipped, blocks): (Vec<_>, Vec<_>) =
-        Page::read(page).blocks.into_iter().partition(|block| block.is_skipped);
-    assert!(skipped.len() <= MAX_SKIPPED_BLOCKS, "{page} skips {} blocks", skipped.len());
+        blocks.into_iter().partition(|block| block.is_skipped);
+    assert!(skipped.len() <= MAX_SKIPPED_BLOCKS, "{} blocks are skipped", skipped.len());
     blocks
 }
 
@@ -149,7 +157,7 @@ fn check_transcript(steps: &[Step], transcript: &str) {
 }
 
 fn check_as_root(page: &str, shell: &str) {
-    check_blocks_as_root(&read_blocks(page), shell);
+    check_blocks_as_root(&remove_skipped(Page::read(page).blocks), shell);
 }
 
 fn check_blocks_as_root(blocks: &[CodeBlock], shell: &str) {
@@ -160,16 +168,16 @@ fn check_blocks_as_root(blocks: &[CodeBlock], shell: &str) {
 }
 
 fn check_rootless(page: &str) {
-    check_rootless_in(page, create_workspace().path());
+    check_rootless_in(&remove_skipped(Page::read(page).blocks), create_workspace().path());
 }
 
-fn check_rootless_in(page: &str, path: &Path) {
+fn check_rootless_in(blocks: &[CodeBlock], path: &Path) {
     fs::write(path.join("ids"), "nobody:200000:65536\n").unwrap();
     fs::create_dir(path.join("tun")).unwrap();
     chown(path.join("home"), Some(USER), Some(USER)).unwrap();
     let launcher = repository().join("testing/fixture/unprivileged-user");
     let launcher = [launcher.to_str().unwrap(), path.to_str().unwrap()];
-    check_in_workspace(&read_blocks(page), SHELL, path, &launcher);
+    check_in_workspace(blocks, SHELL, path, &launcher);
 }
 
 #[smoke_test(Root, Program("kubectl"))]
@@ -197,58 +205,80 @@ fn manifest_tutorial_works() {
     check_as_root("docs/tutorials/manifest.md", SHELL);
 }
 
-/// Returns a test of the first command of each guide that has no test of its own.
+/// Returns a test of the first command of `blocks`.
+fn build_opening_trial(
+    name: &str,
+    blocks: impl FnOnce() -> Vec<CodeBlock> + Send + 'static,
+) -> Trial {
+    let test = format!("onboarding::guide::begins_with_a_command_that_works::{name}");
+    build_trial(test, &[Requirement::Root, Requirement::Program("kubectl")], move || {
+        let blocks = blocks();
+        // The blocks before it create files.
+        let first = blocks.iter().position(|block| block.language != "yaml").unwrap();
+        assert!(!blocks[first].is_skipped, "it begins with a command that is not run");
+        check_blocks_as_root(&blocks[..=first], SHELL);
+    })
+}
+
+/// Returns a test of the first command of each guide or section that has no test of its own.
 pub fn list_trials() -> Vec<Trial> {
-    let files = fs::read_dir(repository().join("docs/how-to")).unwrap();
+    let files = fs::read_dir(repository().join("docs/guide")).unwrap();
     let names = files.filter_map(|file| {
         Some(file.unwrap().file_name().to_str()?.strip_suffix(".md")?.to_owned())
     });
-    let build = |name: String| {
-        let test = format!("onboarding::guide::begins_with_a_command_that_works::{name}");
-        build_trial(test, &[Requirement::Root, Requirement::Program("kubectl")], move || {
-            let blocks = Page::read(&format!("docs/how-to/{name}.md")).blocks;
-            // The blocks before it create files.
-            let first = blocks.iter().position(|block| block.language != "yaml").unwrap();
-            assert!(!blocks[first].is_skipped, "it begins with a command that is not run");
-            check_blocks_as_root(&blocks[..=first], SHELL);
-        })
-    };
-    names.filter(|name| !GUIDES_WITH_OWN_TESTS.contains(&name.as_str())).map(build).collect()
+    let mut trials = Vec::new();
+    for name in names.filter(|name| !GUIDES_WITH_OWN_TESTS.contains(&name.as_str())) {
+        let path = format!("docs/guide/{name}.md");
+        trials.push(build_opening_trial(&name, move || Page::read(&path).blocks));
+    }
+    for (page, heading) in SECTIONS_THAT_BEGIN_ANEW {
+        let path = format!("docs/guide/{page}.md");
+        let name = format!("{page}_{}", heading.to_lowercase().replace(',', "").replace(' ', "_"));
+        trials.push(build_opening_trial(&name, move || Page::read(&path).into_section(heading)));
+    }
+    trials
 }
 
 #[host_test(Root)]
 fn resume_guide_works() {
-    check_as_root("docs/how-to/resume.md", SHELL);
+    check_as_root("docs/guide/resume.md", SHELL);
 }
 
 #[host_test(Root)]
 fn ci_guide_works() {
-    check_as_root("docs/how-to/ci.md", SHELL);
+    check_as_root("docs/guide/ci.md", SHELL);
 }
 
 #[host_test(Root)]
 fn sweep_guide_works() {
-    check_as_root("docs/how-to/sweeps.md", SHELL_WITH_SERVER);
+    let blocks = Page::read("docs/guide/sweeps.md").without_section(GNU_PARALLEL);
+    check_blocks_as_root(&blocks, SHELL_WITH_SERVER);
+}
+
+#[host_test(Root)]
+fn pipeline_guide_works() {
+    check_as_root("docs/guide/pipelines.md", SHELL_WITH_HOST_SERVER);
 }
 
 #[host_test(Root)]
 fn gnu_parallel_guide_works() {
-    check_as_root("docs/how-to/gnu-parallel.md", SHELL);
+    check_blocks_as_root(&Page::read("docs/guide/sweeps.md").into_section(GNU_PARALLEL), SHELL);
 }
 
 #[host_test(Root)]
 fn files_guide_works() {
-    check_as_root("docs/how-to/files.md", SHELL);
+    check_blocks_as_root(&Page::read("docs/guide/files.md").without_section(ENVIRONMENTS), SHELL);
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn files_guide_works_rootless() {
-    check_rootless("docs/how-to/files.md");
+    let blocks = Page::read("docs/guide/files.md").without_section(ENVIRONMENTS);
+    check_rootless_in(&blocks, create_workspace().path());
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn queue_guide_works_rootless() {
-    check_rootless("docs/how-to/queue.md");
+    check_rootless("docs/guide/queue.md");
 }
 
 #[host_test(
@@ -264,7 +294,8 @@ fn kind_guide_works_rootless() {
     fs::copy(repository().join("target/kubernetes/bin/helm"), path.join("helm")).unwrap();
     let save = "mkdir home/work && tar -C image -cf home/work/app.tar . && chown nobody home/work";
     assert!(Command::new("sh").args(["-c", save]).current_dir(path).status().unwrap().success());
-    check_rootless_in("docs/how-to/kind.md", path);
+    let blocks = Page::read("docs/guide/testing.md").into_section("Switching from kind");
+    check_rootless_in(&blocks, path);
 }
 
 fn has_uv() -> bool {
@@ -279,15 +310,16 @@ fn environments_guide_works() {
          piecework with --allow-host-processes -- bash",
         clients.display()
     );
-    check_as_root("docs/how-to/environments.md", &shell);
+    check_blocks_as_root(&Page::read("docs/guide/files.md").into_section(ENVIRONMENTS), &shell);
 }
 
 #[host_test(Root)]
 fn cron_guide_works() {
-    check_as_root("docs/how-to/cron.md", "piecework with --allow-host-processes -- bash");
+    check_as_root("docs/guide/schedules.md", SHELL_WITH_HOST_SERVER);
 }
 
 #[host_test(Root)]
 fn operator_guide_works() {
-    check_as_root("docs/how-to/operators.md", SHELL_WITH_SERVER);
+    let blocks = Page::read("docs/guide/integrations.md").into_section("Operators");
+    check_blocks_as_root(&remove_skipped(blocks), SHELL_WITH_SERVER);
 }

@@ -1,4 +1,4 @@
-//! Fixes the version of the image of a Job made from options (docs/concepts/images.md).
+//! Fixes the version of the image of a Job made from options (docs/guide/images.md).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! The one version of its image that a Job made from options runs (docs/concepts/images.md).
+//! The one version of its image that a Job made from options runs (docs/guide/images.md).
 
 use std::fmt;
 

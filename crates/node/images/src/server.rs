@@ -1,4 +1,4 @@
-//! The images in a server's content store (docs/concepts/images.md).
+//! The images in a server's content store (docs/guide/images.md).
 //!
 //! An image's root is its manifest with the added key `blobs`. Its tags are normalized references.
 

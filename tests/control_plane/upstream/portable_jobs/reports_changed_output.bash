@@ -2,7 +2,7 @@ piecework submit --name daemon --image busybox -- sh -c 'echo started; sleep 999
 # The pause keeps these Pods from ending the moment that they start.
 attach 1 changed -k --array 0-2 --shell -- \
     'sleep 2; echo own > /dev/termination-log; [ {} = 1 ] && printf "a\r\n" || printf "b\0\377"'
-grep 'item 1 .*does not match its checksum.*files-on-kubernetes' err
+grep 'item 1 .*does not match its checksum.*guide/kubernetes.md' err
 grep -c 'its checksum\|unverified' err | equals 1
 exits 1 piecework results changed
 grep 'of item 1 does not match its checksum' err

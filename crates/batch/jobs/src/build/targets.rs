@@ -26,7 +26,7 @@ const SERVER_ONLY: [Support; 3] = [Refused, Full, Refused];
 const LOCAL_NODE: Support = Limited("Needs a piecework node on your machine");
 const NODE_PATH: Support = Limited("The path is the node's");
 const INPUTS: [Support; 3] = differs("Needs a command and `sh`; at most 12 MiB of input");
-const BUCKET: [Support; 3] = differs("Needs a [bucket](../how-to/files-on-kubernetes.md)");
+const BUCKET: [Support; 3] = differs("Needs a [bucket](../guide/kubernetes.md#using-a-bucket)");
 
 const fn differs(on_kubernetes: &'static str) -> [Support; 3] {
     [Full, Full, Limited(on_kubernetes)]
@@ -61,7 +61,8 @@ pub const OPTIONS: &[(&str, [Support; 3])] = &[
     (
         "--batch",
         differs(
-            "Needs a [bucket](../how-to/files-on-kubernetes.md) and a number; no `--max-fails`",
+            "Needs a [bucket](../guide/kubernetes.md#using-a-bucket) and a number; \
+             no `--max-fails`",
         ),
     ),
     ("--cpus", differs("Not `all`")),

@@ -1,4 +1,4 @@
-//! Brings the files of `--collect` back to a local directory (docs/concepts/files.md).
+//! Brings the files of `--collect` back to a local directory (docs/guide/files.md).
 //!
 //! The inputs are the content store and each attempt's `files`. What they supply is untrusted.
 

@@ -72,7 +72,7 @@ impl Gap {
             Self::Lost => "was lost to a full disk or a damaged file",
             Self::Altered => {
                 "does not match its checksum: Kubernetes has cut or changed the log; to get exact \
-                 output, set PIECEWORK_BUCKET (docs/how-to/files-on-kubernetes.md)"
+                 output, set PIECEWORK_BUCKET (docs/guide/kubernetes.md)"
             }
             Self::Mismatch => "differs from its record",
             Self::Unreadable => "could not be read",

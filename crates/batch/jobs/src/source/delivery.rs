@@ -29,7 +29,7 @@ use crate::limits::{LOG_DRAIN_TIMEOUT, READ_SILENCE_TIMEOUT};
 
 const UNVERIFIED_WARNING: &str = "the output is unverified, and Kubernetes can cut or change a \
     log. Only a command in an image with `sh` and the basic utilities reports a checksum, and only \
-    if no background process keeps its output open; see docs/how-to/existing-cluster.md";
+    if no background process keeps its output open; see docs/guide/kubernetes.md";
 
 /// How far an attempt has come, and how much of its output to read.
 pub enum Stage {

@@ -1,4 +1,4 @@
-//! Finds what in a Job refers to its uploaded directory (docs/concepts/files.md). Everything
+//! Finds what in a Job refers to its uploaded directory (docs/guide/files.md). Everything
 //! blocks.
 //!
 //! Each reference is either relocated to the item's copy or refused.
