@@ -18,7 +18,5 @@ pub(super) fn build_subresource_path(
     query: &[(&str, &str)],
 ) -> String {
     let path = build_record_path(&record.metadata.namespace, &record.metadata.uid);
-    let mut query = query.to_vec();
-    query.extend((subresource == "log").then_some(("packed", "true")));
-    append_query(&format!("{path}/{subresource}"), &query)
+    append_query(&format!("{path}/{subresource}"), query)
 }

@@ -1,4 +1,4 @@
-//! Parses query strings. Unknown parameters are ignored (spec/api.md 1).
+//! Parses query strings. Only the history API rejects unknown parameters (spec/api.md 1).
 
 use std::num::{IntErrorKind, ParseIntError};
 
@@ -27,6 +27,10 @@ impl Query {
 
     pub(crate) fn append(&mut self, key: &str, value: String) {
         self.0.push((key.to_owned(), value));
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
     }
 
     /// Returns the first value of a parameter.

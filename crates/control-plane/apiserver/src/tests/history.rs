@@ -308,14 +308,51 @@ async fn nodes_report_only_their_own_pods_and_never_read() {
     let log = format!("/{uid}/log?attempt={}.c.0", get_uid(&pod));
     let output = vec![7; MAX_BODY_BYTES + 1];
     server.send_as(b, "PUT", &format!("/{uid}/log"), build_upload(&pod, b"x")).await.expect(403);
-    server.send_as(a, "PUT", &log, "x").await.expect(503);
-    server.get(&format!("{RECORDS}{log}&packed=true")).await.expect(404);
+    server.get(&format!("{RECORDS}{log}")).await.expect(404);
     server.send_as(a, "PUT", &format!("/{uid}/log"), build_upload(&pod, &output)).await.expect(200);
-    server.get(&format!("{RECORDS}{log}")).await.expect(400);
-    server.get(&format!("{RECORDS}/{uid}/log")).await.expect(400);
-    assert!(server.get(&format!("{RECORDS}{log}&packed=true")).await.bytes == output);
+    assert!(server.get(&format!("{RECORDS}{log}")).await.bytes == output);
     for path in ["", "/pi", &attempts, &log, "/pi/failures", "/pi/inputs", "/pi/statistics"] {
         server.send_as(a, "GET", path, "").await.expect(403);
+    }
+}
+
+#[tokio::test]
+async fn unknown_parameters_are_rejected_by_name() {
+    let (server, _) = server_with_archive().await;
+    server.post(JOBS, &job("pi")).await.expect(201);
+    server.remove_now(JOBS, "pi").await;
+    for (method, path, name) in [
+        ("GET", "/pi/attempts?index=0&minIndex=3", "minIndex"),
+        ("GET", "/pi/log?settled", "settled"),
+        ("GET", "/pi/items?index=0", "index"),
+        ("GET", "/pi/failures?labelSelector=a", "labelSelector"),
+        ("DELETE", "?labelselector=a", "labelselector"),
+    ] {
+        let status = server.send(method, &format!("{RECORDS}{path}"), &[], "").await.expect(400);
+        let message = status["message"].as_str().unwrap();
+        assert!(message.starts_with(&format!("unknown query parameter {name:?}")), "{message}");
+    }
+    server.get("/apis/piecework.dev/v1/usage?from=2026-01-01T00:00:00Z").await.expect(400);
+    // The misspelled selector has purged nothing.
+    server.get(&format!("{RECORDS}/pi")).await.expect(200);
+}
+
+#[tokio::test]
+async fn own_parameters_and_those_of_kubernetes_clients_are_accepted() {
+    let (server, _) = server_with_archive().await;
+    server.post(JOBS, &job("pi")).await.expect(201);
+    server.remove_now(JOBS, "pi").await;
+    for (method, path) in [
+        ("GET", "?&labelSelector=a&fieldSelector=&outcome=Active&cronJob=a&rerunOf=a&limit=500"),
+        ("GET", "?resourceVersion=0&resourceVersionMatch=NotOlderThan&timeoutSeconds=5&watch=0"),
+        ("GET", "/pi?includeObject=Object"),
+        ("GET", "/pi/log?index=0&pod=p&container=c&failed=true&order=newest&synced=true&continue="),
+        ("GET", "/pi/items?summary=true&files=true"),
+        ("GET", "/pi/items?after=&wait=false"),
+        ("DELETE", "/pi?dryRun=All&gracePeriodSeconds=0&propagationPolicy=Background"),
+    ] {
+        let path = format!("{RECORDS}{path}&timeout=32s&pretty=true&fieldManager=kubectl");
+        server.send(method, &path, &[], "").await.expect(200);
     }
 }
 
@@ -343,8 +380,7 @@ async fn viewers_read_and_editors_purge() {
         .expect(200);
     assert_eq!(server.get(&format!("{log}&format=text")).await.text, "private\n");
 
-    for path in ["", "/pi", "/pi/attempts", "/pi/log?packed=true", "/pi/failures", "/pi/statistics"]
-    {
+    for path in ["", "/pi", "/pi/attempts", "/pi/log", "/pi/failures", "/pi/statistics"] {
         server.send_as("view", "GET", path, "").await.expect(200);
         server.send_as("nobody", "GET", path, "").await.expect(403);
     }

@@ -4,6 +4,7 @@ mod attempts;
 mod items;
 mod lease;
 mod output;
+mod parameters;
 mod purge;
 mod records;
 mod report;
@@ -46,6 +47,7 @@ pub(crate) async fn route(
     let Some(history) = exchange.state.registry.history.get() else {
         return Err(Status::failure(404, "NotFound", "this server keeps no history").into());
     };
+    parameters::reject_unknown(path, &exchange.request.query)?;
     let request = &HistoryRequest { exchange, history, namespace: path.namespace.as_deref() };
     if std::ptr::eq(&*path.kind, &STORAGE) && verb == Verb::List {
         return usage::report_storage(request).await;
@@ -101,10 +103,7 @@ async fn get(
         (Some("statistics"), _) => attempts::get_statistics(request, uid).await?,
         (Some("failures"), _) => attempts::list_failures(request, uid, reference).await?,
         (Some("inputs"), _) => records::get_input(request, uid).await?,
-        (Some("log"), None) => {
-            output::require_multiline(request)?;
-            attempts::list(request, uid, true).await?
-        }
+        (Some("log"), None) => attempts::list(request, uid, true).await?,
         (Some(_), _) => attempts::list(request, uid, false).await?,
     };
     let executor = &request.history.executor;

@@ -28,25 +28,13 @@ const MAX_ATTEMPT_BYTES: usize = 1 << 20;
 /// The size of the chunks of a download, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Rejects a client that would take a multiline record for one line, and print wrong bytes.
-pub(super) fn require_multiline(request: &HistoryRequest<'_>) -> ApiResult<()> {
-    if request.exchange.request.query.is_enabled("packed") {
-        return Ok(());
-    }
-    let message = "the output may have multiline records; upgrade piecework, or set packed=true";
-    Err(Status::bad_request(message).into())
-}
-
 pub(super) async fn download(
     request: &HistoryRequest<'_>,
     uid: String,
     id: String,
 ) -> ApiResult<Response<Body>> {
     let (is_text, content_type) = match request.get_parameter("format").as_deref() {
-        None | Some("zstd") => {
-            require_multiline(request)?;
-            (false, "application/zstd")
-        }
+        None | Some("zstd") => (false, "application/zstd"),
         Some("text") => (true, "text/plain"),
         Some(_) => return Err(Status::bad_request("format must be zstd or text").into()),
     };
@@ -103,10 +91,6 @@ pub(super) async fn upload(
     body: Body,
 ) -> ApiResult<Response<Body>> {
     report::reject_dry_run(request)?;
-    if request.get_parameter("attempt").is_some() {
-        // After a 400, the agent would discard the output instead of spooling it.
-        return Err(Status::unavailable("upgrade the agent to store this output").into());
-    }
     let _permit = request.exchange.throttle.open_stream()?;
     let mut body = request.exchange.request.abort_on_shutdown(body).into_data_stream();
     let (entry, start) = read_attempt(&mut body).await?;
