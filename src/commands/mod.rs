@@ -23,6 +23,7 @@ use piecework_cli::JobAccess;
 use piecework_jobs::{caller::Caller, history::parse_job};
 use piecework_manifests::error::{COMPLETE, REJECTED};
 
+pub use self::with::{NOT_EXECUTABLE, NOT_FOUND, SERVER_FAILED};
 use crate::{
     cli::{Arguments, Command, config::LogFormat, node::RuntimeChoice},
     client::{

@@ -6,4 +6,5 @@ mod doctor;
 pub mod examples;
 pub mod guide;
 mod help;
+mod interface;
 mod with;

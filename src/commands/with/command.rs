@@ -14,8 +14,10 @@ use crate::client::print_error;
 /// The variable in which the supervisor passes its PID.
 pub const SUPERVISOR_VARIABLE: &str = "_PIECEWORK_SUPERVISOR";
 
-const NOT_EXECUTABLE: u8 = 126;
-const NOT_FOUND: u8 = 127;
+/// The exit code if the command cannot be executed, as in a shell.
+pub const NOT_EXECUTABLE: u8 = 126;
+/// The exit code if the command does not exist, as in a shell.
+pub const NOT_FOUND: u8 = 127;
 
 /// Replaces this process with `command`, or returns the exit code that a shell would.
 ///

@@ -15,13 +15,14 @@ mod supervisor;
 
 use std::process::ExitCode;
 
+pub use self::command::{NOT_EXECUTABLE, NOT_FOUND};
 use crate::{
     cli::with::{ChildRole, WithOptions},
     process::{self, Process},
 };
 
 /// The exit code if the server fails. `env` and `timeout` use it for their own errors.
-const SERVER_FAILED: u8 = 125;
+pub const SERVER_FAILED: u8 = 125;
 
 /// Runs the supervisor or one of its children. Call it before starting any thread.
 pub fn execute(mut process: Process, mut options: WithOptions) -> ExitCode {
