@@ -12,7 +12,7 @@ unexport CUDA_VISIBLE_DEVICES ROCR_VISIBLE_DEVICES
 WORKSPACE := --workspace --features piecework/crash-points --locked
 # Builds target/debug/piecework. Including one small test gives the dependencies the features that
 # they have in tests, so that they are compiled once.
-BUILD_DEBUG := $(CARGO) build $(WORKSPACE) --bin piecework --test reporting
+BUILD_DEBUG := $(CARGO) build $(WORKSPACE) --profile test --bin piecework --test reporting
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 
 .PHONY: help build demo check lint unit doc test e2e test-cluster test-machine soak leaks fuzz \
@@ -32,7 +32,7 @@ install: build ## Install the binary in PREFIX/bin (/usr/local as root, otherwis
 
 demo: ## Run the pi Job from the Kubernetes documentation on a debug build
 	@scripts/setup build
-	$(BUILD_DEBUG)
+	CARGO_INCREMENTAL=0 $(CARGO) build --locked
 	scripts/demo target/debug/piecework
 
 dist: ## Build the tarball, Debian package, wheel and image in target/packages (ARCH=aarch64)
