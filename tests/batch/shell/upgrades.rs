@@ -28,7 +28,9 @@ fn check(release: Release, script: &str) {
     let program = directory.path().join("piecework");
     copy_program(&program);
 
-    let script = [PRELUDE, "trap 'piecework server --shutdown' EXIT\n", script].concat();
+    // The prelude needs the name `out` for a file.
+    let setup = "trap 'piecework server --shutdown' EXIT; mv out earlier\n";
+    let script = [PRELUDE, setup, script].concat();
     let mut enter = Command::new(formats.join("enter"));
     enter.arg(directory.path()).arg(program).args(["bash", "-c", &script]);
     let output = enter.output().unwrap();

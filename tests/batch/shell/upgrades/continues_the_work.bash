@@ -34,6 +34,7 @@ sort ../runs-sweep | xargs | equals '1 2 2 3 4 4 4'
 piecework results sweep --dir all
 cat all/out/{1,2,3,4}.txt | xargs | equals '1 1 2 1 2 3 1 2 3 4'
 
+rm out
 piecework rerun local --failed > /dev/null
 sort ../runs-local | xargs | equals '1 2 2 3 4 4'
-piecework results local | grep -ac '^item' | equals 4
+piecework results local | grep -ao 'item [1-4]' | xargs | equals 'item 1 item 2 item 3 item 4'

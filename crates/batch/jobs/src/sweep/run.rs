@@ -57,7 +57,15 @@ impl SweepRun {
         let outcome = end.map_or(JobOutcome::Active, |(outcome, _)| outcome);
         let finished_at = end.and_then(|(_, found)| Some(found.last_transition_time.as_ref()?.0));
         let continuation = Continuation::from_job(&job);
-        Ok(Self { continuation, job, manifest, outcome, finished_at, exists: true, abandonment: None })
+        Ok(Self {
+            continuation,
+            job,
+            manifest,
+            outcome,
+            finished_at,
+            exists: true,
+            abandonment: None,
+        })
     }
 
     /// Returns whether further items can finish.
