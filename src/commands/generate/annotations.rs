@@ -148,7 +148,8 @@ const JOB: Section = Section {
         ),
         (
             files::COLLECT_ANNOTATION,
-            "A JSON array of patterns for the files to store after each item. Flag: `--collect`.",
+            "A JSON array of patterns for the files to store after each item. Without it, all that \
+             an item writes in its upload is stored. Flags: `--collect`, and `--no-collect` for `[]`.",
         ),
         (
             files::UPLOAD_DIRECTORY_ANNOTATION,

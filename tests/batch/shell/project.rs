@@ -1,6 +1,6 @@
 //! Whatever points into an uploaded directory leads to the snapshot.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell};
 
@@ -30,4 +30,13 @@ fn output_directories_and_the_repository_exist_as_in_the_project() {
         [ -e results/second ]
         "#,
     );
+}
+
+#[smoke_test(Root)]
+fn what_an_item_writes_is_kept() {
+    let shell = Shell::with_busybox(Account::Root);
+    let script = include_str!("project/what_an_item_writes_is_kept.bash");
+    for (name, mode) in [("host", "--host"), ("image", "--image busybox")] {
+        shell.check(&format!("mkdir -p {name}/project; cd {name}/project; MODE='{mode}'\n{script}"));
+    }
 }

@@ -86,8 +86,8 @@ pub struct PlannedFiles {
     pub directory: PathBuf,
     /// Whether there is an [`UPLOAD_FILE`].
     pub has_upload: bool,
-    /// The files to [hand over](crate::handover).
-    pub patterns: Vec<String>,
+    /// The files to [hand over](crate::handover), or `None` for all that an item writes.
+    pub patterns: Option<Vec<String>>,
     /// The container's restart count. The first item's request has the next number.
     pub restart: u32,
 }

@@ -20,7 +20,7 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::exit::{ExitCause, Incident};
 
 /// Directories that tools fill as a side effect.
-const CACHE_NAMES: [&str; 2] = ["__pycache__", "node_modules"];
+const CACHE_NAMES: [&str; 4] = [".cache", ".git", "__pycache__", "node_modules"];
 /// Files that mark their directory as a cache or a virtual environment.
 const CACHE_MARKERS: [&str; 2] = ["CACHEDIR.TAG", "pyvenv.cfg"];
 
@@ -113,11 +113,10 @@ pub fn describe_uncollected(mut paths: impl Iterator<Item = PathBuf>) -> Option<
     Some(Incident { cause: ExitCause::StrayFiles, fails_item: false, message })
 }
 
-/// Returns whether `path` is hidden, or is otherwise unlikely to hold results.
+/// Returns whether `path` is unlikely to hold results.
 pub fn is_cache(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default();
-    name.as_bytes().starts_with(b".")
-        || CACHE_NAMES.iter().any(|cache| name == *cache)
+    CACHE_NAMES.iter().any(|cache| name == *cache)
         || (path.symlink_metadata().is_ok_and(|found| found.is_dir())
             && CACHE_MARKERS.iter().any(|marker| path.join(marker).exists()))
 }

@@ -87,13 +87,14 @@ impl<'a> WorkDirectory<'a> {
         }
         let upload = files.locate(UPLOAD_FILE);
         let open_upload = || File::open(&upload).and_then(Bundle::open).map_err(add_path(&upload));
+        let patterns = Patterns::new_or_all(plan.patterns.as_deref()).map_err(io::Error::other)?;
         let mut directory = Self {
             path: &plan.directory,
             parent,
             relocation,
             upload: plan.has_upload.then(open_upload).transpose()?,
-            patterns: Patterns::new(&plan.patterns).map_err(io::Error::other)?,
-            outbox: (!plan.patterns.is_empty()).then(|| Outbox::open(files)).transpose()?,
+            outbox: (!patterns.is_empty()).then(|| Outbox::open(files)).transpose()?,
+            patterns,
             request: plan.restart,
             pristine: Stamps::new(),
             attributes: None,
@@ -269,7 +270,10 @@ impl<'a> WorkDirectory<'a> {
         let changed = self.changes.as_ref().map_or(&everything[..], |changes| &changes.changed);
         let tops = changed.iter().filter(|path| self.may_hold_results(path));
         let uncollected = tops.flat_map(|top| self.list_uncollected(top.clone()));
-        incidents.extend(stray_files::describe_uncollected(uncollected));
+        // With `--no-collect`, the user knows that nothing is kept.
+        if !self.patterns.is_empty() {
+            incidents.extend(stray_files::describe_uncollected(uncollected));
+        }
         incidents.extend(self.check_relocated(relocated));
         incidents.extend(self.check_parent());
         Ok(incidents)
@@ -297,6 +301,7 @@ impl<'a> WorkDirectory<'a> {
     fn check_parent(&self) -> Option<Incident> {
         let mut entries = walk_tree(self.parent).min_depth(1).max_depth(1).into_iter().flatten();
         let stray = entries
+            .filter(|entry| !entry.file_name().as_bytes().starts_with(b"."))
             .find(|entry| entry.path() != self.path && !stray_files::is_cache(entry.path()))?;
         let message = format!(
             "{:?} is outside the item's directory and is discarded; write it inside, or upload the \

@@ -9,7 +9,7 @@ use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 use rustix::fs::FileType;
 
 use crate::{
-    Error, Kind, Result, Selection, SkipReason, Skipped, Stamp,
+    Error, Kind, Result, Selection, SkipReason, Skipped, Stamp, is_environment,
     limits::{MAX_PATH_BYTES, MAX_PATTERN_BYTES},
     selection::Decision,
 };
@@ -26,6 +26,8 @@ type LinksByTarget = BTreeMap<PathBuf, PathBuf>;
 pub struct Patterns {
     globs: GlobSet,
     patterns: Vec<Pattern>,
+    /// Set if the user has given none.
+    is_default: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -69,7 +71,25 @@ impl Patterns {
             pattern: texts.join(" "),
             reason: error.kind().to_string(),
         })?;
-        Ok(Self { globs, patterns })
+        Ok(Self { globs, patterns, is_default: false })
+    }
+
+    /// Like [`Self::new`]. Without a list, everything matches that can be used elsewhere, and
+    /// nothing has to.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::new`].
+    pub fn new_or_all(texts: Option<&[String]>) -> Result<Self> {
+        match texts {
+            Some(texts) => Self::new(texts),
+            None => Ok(Self { is_default: true, ..Self::new(&["**".into()])? }),
+        }
+    }
+
+    /// Returns whether nothing can match.
+    pub fn is_empty(&self) -> bool {
+        self.patterns.is_empty()
     }
 
     /// Returns whether a pattern matches this relative path or one of its parents.
@@ -108,6 +128,9 @@ impl Patterns {
         directory: &Path,
         is_wanted: &mut dyn FnMut(&Path, &Stamp) -> bool,
     ) -> Result<Matches> {
+        if self.is_default {
+            return select_all(directory, is_wanted);
+        }
         let mut matched = BTreeSet::<usize>::new();
         let mut selection = Selection::walk(directory, &mut |path, stamp| {
             let matching = self.list_matching(path);
@@ -171,6 +194,29 @@ impl Patterns {
         }
         Ok(broken.into_iter().map(|(path, reason)| Skipped { path, reason }).collect())
     }
+}
+
+/// Selects the wanted files, apart from git's and Python's own, which only work where they are.
+fn select_all(
+    directory: &Path,
+    is_wanted: &mut dyn FnMut(&Path, &Stamp) -> bool,
+) -> Result<Matches> {
+    let mut selection = Selection::walk(directory, &mut |path, stamp| {
+        let is_directory = stamp.file_type() == FileType::Directory;
+        Ok(if path.ends_with(".git") || path.ends_with("__pycache__") {
+            Decision::Leave
+        } else if is_directory && !is_environment(&directory.join(path)) {
+            Decision::Search
+        } else if !is_directory && is_wanted(path, stamp) {
+            Decision::Take
+        } else {
+            Decision::Leave
+        })
+    })?;
+    // These have no contents of their own that could be lost.
+    let is_empty = |reason: &SkipReason| matches!(reason, SkipReason::Special | SkipReason::Link(_));
+    selection.skipped.retain(|skipped| !is_empty(&skipped.reason));
+    Ok(Matches { selection, unmatched: Vec::new() })
 }
 
 /// Lists the targets that are beneath, at or above `path`, with their links.

@@ -6,7 +6,8 @@ use piecework_api::InvalidValue;
 pub const UPLOAD_ANNOTATION: &str = "piecework.dev/upload";
 /// The absolute path of the uploaded directory on the client.
 pub const UPLOAD_DIRECTORY_ANNOTATION: &str = "piecework.dev/upload-directory";
-/// A JSON array of patterns. The matching files that an item creates or changes are stored.
+/// A JSON array of patterns. The matching files that an item creates or changes are stored. Without
+/// it, all such files in an upload are.
 pub const COLLECT_ANNOTATION: &str = "piecework.dev/collect";
 /// The working directory of an item in an image, if its Job has either annotation.
 pub const WORK_DIRECTORY: &str = "/piecework-item/work";
@@ -18,6 +19,14 @@ pub const CACHE_DIRECTORY: &str = "/piecework-cache";
 pub const TRANSFER_ALLOWANCE_SECONDS: i64 = 600;
 /// The maximum length of [`COLLECT_ANNOTATION`].
 pub const MAX_PATTERNS_BYTES: usize = 4096;
+
+/// Returns whether the items store files, given a lookup of their Job's or Pod's annotations.
+pub fn stores_files<'a>(find_annotation: impl Fn(&str) -> Option<&'a str>) -> bool {
+    match find_annotation(COLLECT_ANNOTATION) {
+        Some(text) => parse_patterns(text).is_ok_and(|patterns| !patterns.is_empty()),
+        None => find_annotation(UPLOAD_ANNOTATION).is_some(),
+    }
+}
 
 /// Checks the value of [`UPLOAD_ANNOTATION`].
 pub(crate) fn check_digest(text: &str) -> Result<(), &'static str> {

@@ -81,8 +81,8 @@ pub struct Transfer {
     pub grace_period: Duration,
     /// The digest of the uploaded snapshot.
     pub upload: Option<String>,
-    /// The files to collect.
-    pub patterns: Vec<String>,
+    /// The files to collect, or `None` for all that an item writes in its upload.
+    pub patterns: Option<Vec<String>>,
 }
 
 impl Transfer {
@@ -99,7 +99,7 @@ impl Transfer {
 
     /// Returns whether each item gets a directory of its own.
     pub fn has_files(&self) -> bool {
-        self.upload.is_some() || !self.patterns.is_empty()
+        self.upload.is_some() || self.patterns.as_ref().is_some_and(|all| !all.is_empty())
     }
 
     /// Returns an item's values by their numbers. Those without a reference are empty.

@@ -67,14 +67,18 @@ pub struct CommandOptions {
     #[arg(long, value_name = "SRC:DST[:ro]", value_parser = parse_mount, help_heading = "Files")]
     pub mount: Vec<Mount>,
     /// Give each item its own copy of this directory to work in, without the files that .gitignore
-    /// and .pieceworkignore list.
+    /// and .pieceworkignore list. What it writes there is stored for `results --dir`.
     #[arg(long, value_name = "DIR", value_parser = parse_upload)]
     #[arg(conflicts_with_all = ["here", "workdir"], help_heading = "Files")]
     pub upload: Option<PathBuf>,
-    /// Bring back the files that an item writes and that match, such as 'out/*'; may be repeated.
+    /// Store only the files that an item writes and that match, such as 'out/*', and bring them
+    /// back; may be repeated.
     #[arg(long, value_name = "PATTERN", conflicts_with_all = ["here", "workdir"])]
     #[arg(help_heading = "Files")]
     pub collect: Vec<String>,
+    /// Discard the files that an item writes in its copy of --upload.
+    #[arg(long, conflicts_with = "collect", help_heading = "Files")]
+    pub no_collect: bool,
     /// Working directory of the command.
     #[arg(long, value_name = "DIR", help_heading = "Files")]
     pub workdir: Option<String>,
@@ -285,6 +289,7 @@ impl From<CommandOptions> for CommandSpec {
             mount: options.mount,
             upload: options.upload,
             collect: options.collect,
+            no_collect: options.no_collect,
             workdir: options.workdir,
             interactive: options.interactive,
             tty: options.tty,

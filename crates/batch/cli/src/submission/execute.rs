@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_jobs::{
-    collect::collects_files,
+    collect::stores_files,
     fields::reads_stdin,
     submit::{ttl, webhooks},
 };
@@ -175,7 +175,7 @@ async fn follow_jobs(
         }
         for job in jobs {
             print_submitted(request, &job.job, progress);
-            if collects_files(&job.job) {
+            if stores_files(&job.job) {
                 let reader = super::suggest_results(&context.client, &job.object);
                 progress.print_note(&format!("to download its files later: {reader} --dir DIR"));
             }

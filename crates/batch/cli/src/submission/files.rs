@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use piecework_client::untyped::{ApiClient, Failure, Reporter, object::SelectedObject};
 use piecework_jobs::{
-    collect::{Downloader, FileFollower, choose_directory, collects_files},
+    collect::{Downloader, FileFollower, choose_directory, collects_files, has_stored_files, stores_files},
     submit::created::CreatedJob,
 };
 
-use super::{RunRequest, progress::Progress};
+use super::{RunRequest, ScratchHistory, progress::Progress};
 use crate::{ServerFlags, output::progress_bar::show_progress};
 
 /// The downloads of one Job.
@@ -67,17 +67,49 @@ impl RunFiles {
                 progress.print_note(&format!("to {purpose}: {reader} --dir DIR"));
             }
             Some(history) if self.checked.is_err() || downloader.lacks_files() => {
-                history.is_needed.store(true, Relaxed);
-                let flags =
-                    ServerFlags { data_dir: Some(history.kept_path.clone()), ..Default::default() };
-                let client = client.clone().with_server_arguments(flags.to_arguments());
-                let reader = super::suggest_results(&client, job);
-                let path = history.kept_path.display();
-                progress.print_note(&format!("the results are kept until you delete {path}"));
+                let reader = keep_history(history, client, job, progress);
                 progress.print_note(&format!("to download the files again: {reader} --dir DIR"));
             }
             _ => {}
         }
         problems.is_empty()
     }
+}
+
+/// Says how to fetch the files that the items of a Job without `--collect` have written, if any.
+pub async fn offer_stored(
+    client: &ApiClient,
+    request: &RunRequest,
+    created: &CreatedJob,
+    is_complete: bool,
+    progress: &Progress,
+) {
+    let CreatedJob { job, object, .. } = created;
+    let mut has_files = has_stored_files(client, job).await;
+    for part in created.earlier.iter() {
+        has_files = has_files || has_stored_files(client, &part.run.job).await;
+    }
+    let reader = match &request.scratch_history {
+        Some(history) if has_files => keep_history(history, client, object, progress),
+        // Only the files of successful items are counted.
+        None if has_files || (stores_files(job) && !is_complete) => {
+            super::suggest_results(client, object)
+        }
+        _ => return,
+    };
+    progress.print_note(&format!("to get the files that the items wrote: {reader} --dir DIR"));
+}
+
+/// Asks to keep a scratch history, and returns the `results` command that will read it.
+fn keep_history(
+    history: &ScratchHistory,
+    client: &ApiClient,
+    job: &SelectedObject,
+    progress: &Progress,
+) -> String {
+    history.is_needed.store(true, Relaxed);
+    let path = history.kept_path.display();
+    progress.print_note(&format!("the results are kept until you delete {path}"));
+    let flags = ServerFlags { data_dir: Some(history.kept_path.clone()), ..Default::default() };
+    super::suggest_results(&client.clone().with_server_arguments(flags.to_arguments()), job)
 }

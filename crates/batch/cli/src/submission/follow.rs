@@ -37,7 +37,7 @@ use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
     build::gang::explain_unplaced_member,
-    collect::collects_files,
+    collect::stores_files,
     fields::{
         find_program, has_terminal, is_command_job, is_single_command, owns, reads_stdin, uses_host,
     },
@@ -67,7 +67,7 @@ use piecework_logs::Stream as OutputStream;
 use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
 use tokio::time::{sleep, timeout};
 
-use super::{RunRequest, files::RunFiles, progress::Progress};
+use super::{RunRequest, files::{self, RunFiles}, progress::Progress};
 use crate::{
     Context,
     commands::why::read_job,
@@ -599,6 +599,11 @@ impl JobFollower {
                 true => progress.inform(summary.trim_end()),
                 false => progress.print_note(summary.trim_end()),
             }
+            if job.files.is_none() {
+                let (client, created) = (&self.client, &job.created);
+                files::offer_stored(client, &self.request, created, job.is_complete(), progress)
+                    .await;
+            }
             let mut images = job.images.clone();
             if let Err(failure) = Box::pin(images.add_kept(&self.client, &job.job)).await {
                 progress.warn(&format!("cannot compare images: {failure}"));
@@ -652,7 +657,7 @@ impl JobFollower {
             let name = Continuation::from_job(job).name;
             let wait = suggest_for(&self.client, job, &["wait", &format!("job/{name}")]);
             let results = suggest_for(&self.client, job, &["results", &name]);
-            let files = if collects_files(job) { " --dir DIR" } else { "" };
+            let files = if stores_files(job) { " --dir DIR" } else { "" };
             progress.print_note(&format!(
                 "detached: job/{name} continues on the server; for its results: {wait} && \
                  {results}{files}"

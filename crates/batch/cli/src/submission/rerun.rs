@@ -4,7 +4,7 @@ use clap::{Arg, Args};
 use futures::future::LocalBoxFuture;
 use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::{
-    collect::collects_files,
+    collect::stores_files,
     rerun::RerunSpec,
     scheduled_runs::{check_argument, require_job},
     suggestion::suggest,
@@ -89,7 +89,7 @@ pub fn prepare_rerun<'a>(
             let is_rerun = sweep.newest.job.metadata.name.as_ref() == Some(&spec.job);
             let name = if is_rerun { sweep.name() } else { &spec.job };
             let reader = suggest(&client, namespace, &["results", name]);
-            let note = match collects_files(&sweep.newest.job) {
+            let note = match stores_files(&sweep.newest.job) {
                 true => format!("to get the output and files of all items: {reader} --dir DIR"),
                 false => format!("to get the output of all items: {reader}"),
             };

@@ -34,13 +34,15 @@ pub(super) fn apply(job: &mut Job, options: &CommandSpec) -> Result<(), Failure>
     }
     if let Some(directory) = &options.upload {
         request_upload(job, directory)?;
+    } else if options.no_collect {
+        return Err(Failure::usage("--no-collect needs --upload; remove it"));
     } else if options.host && !options.collect.is_empty() {
         return Err(Failure::usage(
             "--collect with --host needs --upload; without either, items write directly to the \
              current directory",
         ));
     }
-    if !options.collect.is_empty() {
+    if !options.collect.is_empty() || options.no_collect {
         let reject = |reason: String| Failure::usage(format!("--collect: {reason}"));
         let patterns = json!(options.collect).to_string();
         parse_patterns(&patterns).map_err(|error| reject(error.to_string()))?;

@@ -135,6 +135,7 @@ impl CommandSpec {
         self.keep_entrypoint &= !changes.shell && !changes.host;
         self.shared_dir &= changes.image.is_none() && changes.upload.is_none();
         self.upload.take_if(|_| changes.shared_dir);
+        self.collect.retain(|_| !changes.no_collect);
         if changes.host {
             self.image = None;
             self.here = false;
@@ -154,6 +155,7 @@ impl CommandSpec {
             self.workdir = None;
             self.here = false;
         }
+        self.no_collect &= changes.collect.is_empty() && self.upload.is_some();
     }
 
     /// Names the options that differ from `other` and can change an item's result. The caller
@@ -170,6 +172,7 @@ impl CommandSpec {
             ("--gang", self.gang != other.gang),
             ("--mount", subtract_common(&self.mount, &other.mount).next().is_some()),
             ("--collect", subtract_common(&self.collect, &other.collect).next().is_some()),
+            ("--no-collect", self.no_collect && !other.no_collect),
         ];
         let flags = flags.into_iter().filter(|(_, differs)| *differs).map(|(flag, _)| flag.into());
         // Only the names are listed, because the values may be secrets.

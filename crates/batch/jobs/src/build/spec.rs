@@ -36,6 +36,7 @@ pub struct CommandSpec {
     /// A canonical path.
     pub upload: Option<PathBuf>,
     pub collect: Vec<String>,
+    pub no_collect: bool,
     pub workdir: Option<String>,
     pub interactive: bool,
     pub tty: bool,

@@ -46,6 +46,7 @@ pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--mount", [Full, NODE_PATH, NODE_PATH]),
     ("--upload", BUCKET),
     ("--collect", BUCKET),
+    ("--no-collect", BUCKET),
     ("--workdir", EVERYWHERE),
     ("--interactive", EVERYWHERE),
     ("--tty", PIECEWORK_ONLY),

@@ -22,13 +22,14 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use piecework_batch_api::{
-    files::{COLLECT_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION, parse_patterns},
+    files::{self, COLLECT_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION, parse_patterns},
     items::ItemIndexes,
     sweep::Continuation,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_content::{BlobStore, Digest};
 use piecework_explain::text::{count, format_bytes};
+use piecework_reconcile::ownership;
 pub use piecework_snapshot::uncollected::WarningFilter;
 use piecework_snapshot::{Entry, Kind, Patterns, Snapshot};
 use tokio::{sync::OnceCell, task::spawn_blocking};
@@ -42,6 +43,7 @@ use self::{
 use crate::{
     access::find_annotation,
     content::open_retrying_store,
+    history::{HistoryClient, identify_record},
     results::{ItemOutcome, ItemResult, ResultReader},
     source::Patience,
 };
@@ -53,9 +55,24 @@ pub(crate) const FAILED_DIRECTORY: &str = "piecework-failed";
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Returns whether the items of `job` store files.
+/// Returns whether the items of `job` store files with their results.
+pub fn stores_files(job: &Job) -> bool {
+    files::stores_files(|key| find_annotation(job, key))
+}
+
+/// Returns whether `job` has `--collect`, so that a command which follows it brings its files back.
 pub fn collects_files(job: &Job) -> bool {
-    find_annotation(job, COLLECT_ANNOTATION).is_some()
+    stores_files(job) && find_annotation(job, COLLECT_ANNOTATION).is_some()
+}
+
+/// Returns whether a successful item of `job` has stored files, or else may have.
+pub async fn has_stored_files(client: &ApiClient, job: &Job) -> bool {
+    let record = identify_record(&job.namespace().unwrap_or_default(), ownership::uid(&job.metadata));
+    let checking = async {
+        let Some(history) = HistoryClient::discover(client).await? else { return Ok(false) };
+        Ok::<_, Failure>(!history.summarize_items(&record, true).await?.collected.is_empty())
+    };
+    stores_files(job) && checking.await.unwrap_or(true)
 }
 
 /// Returns the directory that `job` has uploaded if that is within the current one, and otherwise
@@ -183,8 +200,8 @@ impl Downloader {
         if self.has_item(index) {
             return Ok(());
         }
-        let patterns = find_annotation(&self.job, COLLECT_ANNOTATION).unwrap_or_default();
-        let patterns = Patterns::new(&parse_patterns(patterns)?)?;
+        let texts = find_annotation(&self.job, COLLECT_ANNOTATION).map(parse_patterns);
+        let patterns = Patterns::new_or_all(texts.transpose()?.as_deref())?;
         let (store, snapshot) = self.load(root).await?;
         let root: Digest = root.parse()?;
         let job_name = Continuation::from_job(&self.job).name.replace('/', "-");

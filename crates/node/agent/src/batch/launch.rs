@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_api::InvalidValue;
 use piecework_batch_api::{
     extensions::{UMASK_ANNOTATION, parse_umask},
-    files::{CACHE_DIRECTORY, CACHE_VARIABLE, COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns},
+    files::{CACHE_DIRECTORY, CACHE_VARIABLE, COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns, stores_files},
     items::{
         Placeholder,
         batch::{Assignment, AssignmentError},
@@ -255,7 +255,7 @@ async fn add_item_files(
     if has_upload {
         pass_file(spec, link, UPLOAD_FILE, true);
     }
-    if patterns.is_some() {
+    if stores_files(|key| find_annotation(pod, key)) {
         for name in [OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE] {
             pass_file(spec, shared.join(name), name, name == RESPONSE_FILE);
         }
@@ -263,7 +263,7 @@ async fn add_item_files(
     Ok(PlannedFiles {
         directory,
         has_upload,
-        patterns: patterns.unwrap_or_default(),
+        patterns,
         restart: spec.attempt,
     })
 }

@@ -9,7 +9,7 @@ use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_t
 use piecework_batch_api::{
     attempts::{self, needs_record},
     extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
-    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
+    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, stores_files},
     host_process::is_host_process,
     team::{ACCOUNT_ANNOTATION, AccountId},
 };
@@ -302,7 +302,7 @@ pub fn has_work_directory(pod: &Pod, name: &str) -> bool {
 
 /// Returns whether files are collected from the container `name`.
 pub fn collects_files(pod: &Pod, name: &str) -> bool {
-    find_annotation(pod, COLLECT_ANNOTATION).is_some() && has_work_directory(pod, name)
+    stores_files(|key| find_annotation(pod, key)) && has_work_directory(pod, name)
 }
 
 /// Returns `activeDeadlineSeconds` if the runner applies it, to exclude waits and transfers.

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_batch_api::{files::COLLECT_ANNOTATION, history::Attempt};
+use piecework_batch_api::{files::stores_files, history::Attempt};
 use piecework_runner::handover;
 use tokio::time::Instant;
 
@@ -201,7 +201,7 @@ impl Worker {
         actions: &mut Vec<PodAction>,
         now: Instant,
     ) -> Option<Instant> {
-        let collects = |pod: &Arc<Pod>| spec::find_annotation(pod, COLLECT_ANNOTATION).is_some();
+        let collects = |pod: &Arc<Pod>| stores_files(|key| spec::find_annotation(pod, key));
         let has_results = self.reports.job_pod.as_ref()?.find_runner().is_some()
             || self.desired.last_seen().is_some_and(collects);
         // Removing the sandbox of a force-deleted Pod would kill its containers without recording

@@ -12,7 +12,7 @@ use piecework_batch_api::items::Parameters;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::{count, neutralize};
 use piecework_jobs::{
-    collect::{Downloader, collects_files},
+    collect::{Downloader, stores_files},
     results::ResultReader,
     scheduled_runs::{check_argument, resolve_to_job},
     source::Patience,
@@ -72,7 +72,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     let mut reader = ResultReader::open(&context.client, namespace, &job, Patience::Brief).await?;
     let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
     let partial = partial.transpose()?;
-    let has_files = collects_files(&reader.job);
+    let has_files = stores_files(&reader.job);
     let mut downloader = (options.dir.clone().filter(|_| has_files))
         .map(|directory| Downloader::new(&context.client, &reader.job, directory))
         .map(|downloader| downloader.reserve_outputs(reader.indexes.clone()));

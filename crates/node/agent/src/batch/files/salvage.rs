@@ -85,8 +85,9 @@ async fn store_pending(context: &Context, pod: &Pod) -> io::Result<()> {
 /// Returns `None` if the item has no files to collect.
 async fn build_bundle(context: &Context, pod: &Pod, item: PendingItem) -> io::Result<Option<File>> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let texts = parse_patterns(spec::find_annotation(pod, COLLECT_ANNOTATION).unwrap_or_default());
-    let patterns = Patterns::new(&texts.map_err(io::Error::other)?).map_err(io::Error::other)?;
+    let texts = spec::find_annotation(pod, COLLECT_ANNOTATION).map(parse_patterns).transpose();
+    let patterns = Patterns::new_or_all(texts.map_err(io::Error::other)?.as_deref());
+    let patterns = patterns.map_err(io::Error::other)?;
     let shared = context.paths.batch(uid);
     let work = context.paths.work(uid);
     let on_host = host_directory::load(&context.paths.volumes(uid));
