@@ -40,3 +40,20 @@ fn what_an_item_writes_is_kept() {
         shell.check(&format!("mkdir -p {name}/project; cd {name}/project; MODE='{mode}'\n{script}"));
     }
 }
+
+#[host_test(Root)]
+fn a_glob_names_its_ignored_matches() {
+    Shell::new(Account::Root).check(
+        r#"
+        mkdir data; echo a > data/a.txt; echo b > data/b.log; echo c > c.log
+        echo '*.log' > .gitignore
+        piecework run --host --upload . --shell -- 'cat data/*; ls | wc -l' | xargs | equals 'a b 1'
+        "#,
+    );
+}
+
+#[smoke_test(Root)]
+fn credentials_are_uploaded_only_by_a_rule() {
+    Shell::new(Account::Root)
+        .check(include_str!("project/credentials_are_uploaded_only_by_a_rule.bash"));
+}

@@ -17,6 +17,12 @@ use crate::{Error, Result, Selection, Stamp, format::stays_inside, selection::De
 pub const IGNORE_FILE: &str = ".pieceworkignore";
 /// A directory that contains one of these is a virtual environment, which cannot be moved.
 const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
+/// Files and directories that usually hold keys, tokens or passwords, in the syntax of `.gitignore`.
+const CREDENTIALS: &str = "
+    .env .env.* !.env.example !.env.sample !.env.template .netrc .pgpass .my.cnf .git-credentials
+    .npmrc .pypirc .s3cfg .vault-token .ssh/ .gnupg/ .aws/ .azure/ .kube/ .kaggle/ kubeconfig
+    id_rsa id_dsa id_ecdsa id_ed25519 **/.docker/config.json **/.cargo/credentials*
+    **/.config/gcloud/ **/.config/gh/ **/.config/rclone/ **/huggingface/token **/.huggingface/token";
 
 /// The result of [`scan`]. Paths are relative.
 #[derive(Clone, Debug)]
@@ -26,12 +32,15 @@ pub struct Scan {
     pub ignored: Vec<PathBuf>,
     /// What is included only because it was named.
     pub forced: Vec<PathBuf>,
+    /// What was left out as it may hold credentials, and no [`IGNORE_FILE`] has a rule for it.
+    pub credentials: Vec<PathBuf>,
 }
 
 /// Selects what is beneath the canonical path `directory` and is not ignored. Blocks.
 ///
 /// `.git`, virtual environments and the files that this process prints to count as ignored. The
-/// relative paths in `named` are selected regardless, except for a whole virtual environment.
+/// relative paths in `named` are selected regardless, except for a whole virtual environment. Only
+/// a rule in an [`IGNORE_FILE`] selects credentials, and nothing selects a data directory.
 ///
 /// # Errors
 ///
@@ -48,7 +57,13 @@ pub fn scan(directory: &Path, named: &BTreeSet<PathBuf>) -> Result<Scan> {
     let mut scopes = ancestors.map(Scope::read).collect::<Result<Vec<_>>>()?;
     scopes.reverse();
     let outputs = [fstat(io::stdout()), fstat(io::stderr())].into_iter().flatten().map(Stamp::from);
+    let mut credential_names = GitignoreBuilder::new(directory);
+    for pattern in CREDENTIALS.split_whitespace() {
+        credential_names.add_line(None, pattern).expect("the patterns are valid");
+    }
     let mut scanner = Scanner {
+        credential_names: credential_names.build().expect("the patterns are valid"),
+        credentials: Vec::new(),
         root: directory,
         named,
         outputs: outputs.map(|stamp| (stamp.device, stamp.inode)).collect(),
@@ -58,7 +73,8 @@ pub fn scan(directory: &Path, named: &BTreeSet<PathBuf>) -> Result<Scan> {
         forced: Vec::new(),
     };
     let selection = Selection::walk(directory, &mut |path, stamp| scanner.decide(path, stamp))?;
-    Ok(Scan { selection, ignored: scanner.ignored, forced: scanner.forced })
+    let Scanner { ignored, forced, credentials, .. } = scanner;
+    Ok(Scan { selection, ignored, forced, credentials })
 }
 
 /// What decides about the contents of a directory.
@@ -138,8 +154,10 @@ struct Scanner<'a> {
     scopes: Vec<Scope>,
     /// How many of them are above `root`.
     outer_scopes: usize,
+    credential_names: Gitignore,
     ignored: Vec<PathBuf>,
     forced: Vec<PathBuf>,
+    credentials: Vec<PathBuf>,
 }
 
 impl Scanner<'_> {
@@ -149,12 +167,30 @@ impl Scanner<'_> {
         let is_directory = stamp.file_type() == FileType::Directory;
         let is_output = self.outputs.contains(&(stamp.device, stamp.inode));
         let is_ignored = is_output || self.is_ignored(&absolute, is_directory);
+        let shown = || if is_directory { path.join("") } else { path.to_owned() };
+        // A path sorts directly before those beneath it.
+        let next = self.named.range::<Path, _>((Bound::Included(path), Bound::Unbounded)).next();
+        let named = next.filter(|named| named.starts_with(path) && !is_output);
+        if is_directory && piecework_fs::is_data_directory(&absolute) {
+            self.ignored.push(shown());
+            return Ok(Decision::Leave);
+        }
+        if (!is_ignored || named.is_some()) && self.holds_credentials(&absolute, is_directory) {
+            match self.apply_rules(0, &absolute, is_directory) {
+                Some(false) => {}
+                Some(true) => {
+                    self.ignored.push(shown());
+                    return Ok(Decision::Leave);
+                }
+                None => {
+                    self.credentials.push(shown());
+                    return Ok(Decision::Leave);
+                }
+            }
+        }
         if is_ignored {
-            let shown = if is_directory { path.join("") } else { path.to_owned() };
-            // A path sorts directly before those beneath it.
-            let next =
-                self.named.range::<Path, _>((Bound::Included(path), Bound::Unbounded)).next();
-            match next.filter(|named| named.starts_with(path) && !is_output) {
+            let shown = shown();
+            match named {
                 Some(named) if is_directory && named != path => {
                     self.scopes.push(Scope::Ignored);
                     return Ok(Decision::Take);
@@ -179,6 +215,14 @@ impl Scanner<'_> {
             return Ok(self.find_direct_target(path).map_or(Decision::Take, Decision::Retarget));
         }
         Ok(Decision::Take)
+    }
+
+    /// Is false within a directory of credentials, which was entered because the user allows it.
+    fn holds_credentials(&self, path: &Path, is_directory: bool) -> bool {
+        let matches = |path, is_directory| self.credential_names.matched(path, is_directory);
+        let mut parents = path.ancestors().skip(1).take_while(|parent| *parent != self.root);
+        matches(path, is_directory).is_ignore()
+            && !parents.any(|parent| matches(parent, true).is_ignore())
     }
 
     /// Returns whether the nearest matching rule ignores `path`. `file` indexes [`Scope::Rules`].

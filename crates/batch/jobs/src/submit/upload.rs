@@ -58,6 +58,9 @@ impl Upload {
         caller: Option<&Caller>,
     ) -> Result<Self, Failure> {
         let reject = |reason: String| Failure::usage(describe_failure(directory, &reason));
+        if piecework_fs::is_data_directory(directory) {
+            return Err(reject("it is a data directory of piecework, with its keys".into()));
+        }
         anchor_program(directory, job);
         let mut references = References::find(directory, job, chunks, caller)?;
         let named = references.find_named_paths()?;
@@ -68,6 +71,13 @@ impl Upload {
                 }
                 _ => reject(error.to_string()),
             })?;
+        if let Some(first) = scan.credentials.first().map(|path| show(path)) {
+            let list = join(scan.credentials.iter().map(|path| show(path))).unwrap_or_default();
+            return Err(reject(format!(
+                "{list} may hold credentials; give each a line in {IGNORE_FILE}, such as /{first} \
+                 to leave it out, or !/{first} to upload it"
+            )));
+        }
         let links = references.take_links(&mut scan.selection.skipped);
         // A socket or pipe has no contents that an item could miss.
         let lost = scan.selection.skipped.iter().filter(|each| each.reason != SkipReason::Special);
@@ -117,7 +127,7 @@ impl Upload {
     }
 
     fn summarize(&self, verb: &str, reporter: &dyn Reporter) {
-        let Scan { selection, ignored, forced } = &self.scan;
+        let Scan { selection, ignored, forced, .. } = &self.scan;
         let files = count(self.iter_files().count() as u64, "file");
         let size = format_bytes(selection.size());
         let directory = show(&self.directory);

@@ -4,6 +4,7 @@
 //! Each reference is either relocated to the item's copy or refused.
 
 mod git;
+mod globs;
 mod paths;
 mod python;
 #[cfg(test)]
@@ -54,6 +55,8 @@ pub(super) struct References<'a> {
     expansions: Vec<(String, String)>,
     /// The parts of all commands that may be relative paths.
     words: BTreeSet<String>,
+    /// The paths that the globs among them match.
+    matches: BTreeSet<String>,
     /// The directories of those words, in which a command may create files.
     parents: BTreeSet<PathBuf>,
     /// The existing paths that variables lead to, with the variables' names.
@@ -84,6 +87,7 @@ impl<'a> References<'a> {
             functions: BTreeMap::new(),
             expansions: Vec::new(),
             words: BTreeSet::new(),
+            matches: BTreeSet::new(),
             parents: BTreeSet::new(),
             required: BTreeMap::new(),
             bypass: None,
@@ -148,8 +152,11 @@ impl<'a> References<'a> {
         let command = format_command(&words, &Vec::from_iter(values));
         for word in shlex::split(&command).unwrap_or_else(|| vec![command.clone()]) {
             let value = word.split_once('=').map(|(_, value)| value);
-            self.words.extend(split(&word).chain(value).map(String::from));
-            self.words.insert(word);
+            for part in split(&word).chain(value).chain([word.as_str()]) {
+                if self.words.insert(part.into()) {
+                    self.matches.extend(globs::expand(self.finder.directory, part, &command));
+                }
+            }
         }
         self.uses_git |= git::is_used(&command);
         self.check_script("the command", &command)
@@ -228,6 +235,10 @@ impl<'a> References<'a> {
             named.insert(Path::new(&word).iter().filter(|name| *name != ".").collect());
             named.extend(resolve(directory, Path::new(&word)));
             self.finder.visit(&path);
+        }
+        for path in self.matches.iter().map(Path::new) {
+            named.insert(path.iter().filter(|name| *name != ".").collect());
+            named.extend(resolve(directory, path));
         }
         if self.uses_git && git::should_include(directory)? {
             named.insert(".git".into());

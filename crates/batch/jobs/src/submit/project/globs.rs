@@ -1,0 +1,47 @@
+//! Finds the files that the globs in a command stand for.
+
+use std::path::Path;
+
+use glob::{MatchOptions, Pattern, glob_with};
+
+/// Returns the relative paths in `directory` that `word` matches, as in a shell. `command` is the
+/// quoted command that has the word. The program may expand a glob itself, so quotes matter only
+/// for a word without any name in it, which is then more likely an operator.
+pub(super) fn expand(directory: &Path, word: &str, command: &str) -> Vec<String> {
+    let is_operator = !word.contains(|c: char| c.is_alphanumeric() || c == '/')
+        && (!command.contains(&format!(" {word}")) || command.contains("(("));
+    if !word.contains(['*', '?', '[']) || word.starts_with('/') || is_operator {
+        return Vec::new();
+    }
+    let pattern = format!("{}/{word}", Pattern::escape(&directory.to_string_lossy()));
+    let options = MatchOptions { require_literal_leading_dot: true, ..MatchOptions::new() };
+    let matches = glob_with(&pattern, options).into_iter().flatten().flatten();
+    matches.filter_map(|path| Some(path.strip_prefix(directory).ok()?.to_str()?.into())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_glob_names_what_a_shell_would_match() {
+        let directory = tempfile::Builder::new().prefix("[a]").tempdir().unwrap();
+        fs::create_dir(directory.path().join("data")).unwrap();
+        for name in ["data/a.csv", "data/b.log", "data/.hidden", "top"] {
+            fs::write(directory.path().join(name), "").unwrap();
+        }
+        for (command, word, expected) in [
+            ("cat data/*", "data/*", "data/a.csv data/b.log"),
+            ("fit 'data/*.l?g'", "data/*.l?g", "data/b.log"),
+            ("cat */[a].csv", "*/[a].csv", "data/a.csv"),
+            ("du *", "*", "data top"),
+            ("expr 2 '*' 3", "*", ""),
+            ("echo $((2 * 3))", "*", ""),
+            ("[ -e top ]", "[", ""),
+        ] {
+            assert_eq!(expand(directory.path(), word, command).join(" "), expected, "{command}");
+        }
+    }
+}
