@@ -291,7 +291,7 @@ async fn dispatch(
         Command::Image(options) => image::execute(options).await?,
         Command::Claims(options) => claims::execute(options).await?,
         Command::Ui(options) => {
-            return run::report(ui::execute(options, browser).await.map(|()| COMPLETE));
+            return run::report(ui::execute(options, caller, browser).await.map(|()| COMPLETE));
         }
         Command::Run(options) => return run::report(run::run(*options, caller, browser).await),
         Command::Submit(options) => return run::report(run::submit(*options, caller).await),

@@ -8,6 +8,7 @@ use piecework_client::{
 };
 use piecework_dashboard::{Gateway, Mode};
 use piecework_jobs::{scheduled_runs::resolve_to_job, sweep::Sweep};
+use piecework_jobs::caller::Caller;
 use piecework_manifests::error::RunError;
 
 use crate::{
@@ -35,6 +36,7 @@ use crate::{
 /// ambiguous, or if the port is taken.
 pub async fn execute(
     mut options: UiOptions,
+    caller: Caller,
     browser: Option<BrowserLauncher>,
 ) -> anyhow::Result<()> {
     let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
@@ -54,7 +56,7 @@ pub async fn execute(
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let gateway =
         Gateway::new(client, mode, server, default_namespace, options.server.to_arguments());
-    let dashboard = dashboard::start(gateway, options.dashboard.port).await?;
+    let dashboard = dashboard::start(gateway.with_caller(caller), options.dashboard.port).await?;
     print_note("Serving the dashboard. Press Enter for a new one-time link, or Ctrl-C to stop.");
     let print = |link: &str| drop(Terminal::standard().write_line(link));
     let links = LinkPrinter { dashboard, page, print };

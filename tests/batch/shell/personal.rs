@@ -199,3 +199,9 @@ fn the_main_command_of_a_container_starts_no_server() {
         grep 'a container that runs only this command.*docker exec' err"#;
     Shell::new(Account::Root).check(script);
 }
+
+#[smoke_test(Root)]
+fn variables_stay_out_of_the_job_and_end_with_it() {
+    let script = include_str!("personal/variables_stay_out_of_the_job_and_end_with_it.bash");
+    check(&Shell::with_busybox(Account::Root), script);
+}

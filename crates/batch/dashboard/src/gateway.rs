@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use piecework_client::untyped::{ApiClient, Silent};
+use piecework_jobs::caller::Caller;
 use serde::Serialize;
 
 use crate::{ApiError, views::cache::Caches};
@@ -52,6 +53,8 @@ pub struct Gateway {
     pub(crate) default_namespace: String,
     /// Repeated in suggested commands, so that they reach the same server.
     pub(crate) server_flags: Vec<String>,
+    /// The shell that has started the dashboard, whose variables a rerun gets.
+    pub(crate) caller: Option<Arc<Caller>>,
     pub(crate) caches: Arc<Caches>,
 }
 
@@ -64,7 +67,13 @@ impl Gateway {
         default_namespace: String,
         server_flags: Vec<String>,
     ) -> Self {
-        Self { client, mode, server, default_namespace, server_flags, caches: Arc::default() }
+        let caches = Arc::default();
+        Self { client, mode, server, default_namespace, server_flags, caller: None, caches }
+    }
+
+    /// Lets reruns take their variables from `caller`.
+    pub fn with_caller(self, caller: Caller) -> Self {
+        Self { caller: Some(caller.into()), ..self }
     }
 
     /// Returns the user's client.

@@ -175,7 +175,7 @@ fn check(sweep: &Sweep, spec: &RerunSpec) -> Result<(), Failure> {
 fn is_worth_recording(sweep: &Sweep, job: &Job, changes: &CommandSpec) -> bool {
     let has_news = sweep.status().outcome != JobOutcome::Complete
         || needs_rebuild(&sweep.newest.job, changes)
-        || !changes.execution.env.is_empty();
+        || changes.execution.list_variables().next().is_some();
     has_news
         && changes.name.is_none()
         && sweep.reader.history.is_some()

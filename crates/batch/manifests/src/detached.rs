@@ -6,6 +6,7 @@ use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
 use piecework_explain::{Blocker, Cause};
 use piecework_jobs::{
+    caller::Caller,
     build::spec::{CommandSpec, ExecutionSpec},
     rerun::RerunSpec,
     submit::{inputs, request::SubmitRequest},
@@ -98,7 +99,8 @@ pub async fn submit_manifest(
     create(client, &build_request(namespace), workload, is_dry_run).await
 }
 
-/// Runs the Job with the name or UID `job` again. Returns the new Job, unless no item is left.
+/// Runs the Job with the name or UID `job` again, with the variables of `caller`. Returns the new
+/// Job, unless no item is left.
 ///
 /// # Errors
 ///
@@ -109,8 +111,9 @@ pub async fn submit_rerun(
     job: &str,
     failed_only: bool,
     changes: ExecutionSpec,
+    caller: Option<Caller>,
 ) -> Result<Vec<Job>, SubmitError> {
-    let mut request = build_request(namespace);
+    let mut request = SubmitRequest { caller, ..build_request(namespace) };
     let selection = if failed_only { ItemSelection::Unsuccessful } else { ItemSelection::All };
     let changes = CommandSpec { execution: changes, ..CommandSpec::default() };
     let spec = RerunSpec { job: job.to_owned(), selection, changes };

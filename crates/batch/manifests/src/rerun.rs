@@ -5,7 +5,7 @@ use piecework_batch_api::{files::UPLOAD_ANNOTATION, sweep::find_manifests};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     authorship::find_other_user,
-    build::{host::runs_as, references, sources::read_on_thread},
+    build::{host::runs_as, passed_variables, references, sources::read_on_thread},
     collect::collects_files,
     fields::{encode, is_command_job, reads_stdin, uses_upload},
     manifest::write_job,
@@ -84,7 +84,7 @@ pub async fn prepare(
         ));
         let mut typed: Job = decode(&job)?;
         // Otherwise the command and variables are those of the earlier Job.
-        let has_new_paths = options.is_some() || !spec.changes.execution.env.is_empty();
+        let has_new_paths = options.is_some() || !spec.changes.execution.env.is_empty() || passed_variables::list_names(&typed).next().is_some();
         if caller.is_some_and(|caller| runs_as(&typed, caller) || has_new_paths) {
             reuse(client, &mut typed, &request.namespace, &inputs, caller).await?;
             write_job(&mut job, &typed)?;

@@ -80,6 +80,8 @@ pub struct Submission<'a> {
     request: &'a SubmitRequest,
     resources: Resources,
     is_on_kubernetes: bool,
+    /// Unset for a command or a rerun.
+    is_manifest: bool,
     history: Option<HistoryClient>,
     inputs: Vec<CreatedInput>,
     /// Set if the only Job keeps its files and records in a bucket.
@@ -141,9 +143,11 @@ impl<'a> Submission<'a> {
             schedule,
             ..
         } = workload;
+        let is_manifest = documents.iter().any(|document| document.origin.has_source());
         let mut submission = Self {
             client,
             request,
+            is_manifest,
             resources: Resources::discover(client).await?,
             is_on_kubernetes: !client.is_piecework().await?,
             history: HistoryClient::discover(client).await?,
@@ -166,7 +170,6 @@ impl<'a> Submission<'a> {
         }
         let needs_dry_run = documents.len() > 1 || *is_only_checked;
         let creates_namespace = documents.iter().any(|document| document.kind() == "Namespace");
-        let is_manifest = documents.iter().any(|document| document.origin.has_source());
         let key_owner = request.caller.as_ref().filter(|_| !is_manifest);
         let mut jobs = Vec::new();
         for job in documents.iter_mut().map(|d| &mut d.object).filter(|object| is_job(object)) {
@@ -378,6 +381,11 @@ impl<'a> Submission<'a> {
                 created::record_submission_time(&mut typed);
             }
             inputs::create_environment(client, &mut typed, caller, &mut self.inputs).await?;
+            // A manifest must not be able to ask for the caller's variables.
+            if !self.is_manifest {
+                let caller = self.request.caller.as_ref();
+                inputs::create_passed_variables(client, &mut typed, caller, &mut self.inputs).await?;
+            }
             if let Some(transfer) = &self.transfer {
                 transfer.apply(client, &mut typed, &mut self.inputs, reporter).await?;
             }

@@ -21,7 +21,7 @@ use piecework_jobs::{
         files::mirror_output_directories,
         gang,
         gpus::GpuRequest,
-        host, notice, portability, preview,
+        host, notice, passed_variables, portability, preview,
         rerun::narrow,
         schedule::Schedule,
         sources::{Grid, Source, read_file},
@@ -480,6 +480,7 @@ impl Workload {
 fn prepare_export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
     portability::export(job, sources, reporter);
     notice::set_secret(job, None);
+    passed_variables::export(job, reporter);
     if fields::uses_host(job) {
         host::set_secret(job, None);
         reporter.warn(

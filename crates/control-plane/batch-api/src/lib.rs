@@ -33,3 +33,4 @@ pub mod time_limit;
 pub mod transfer;
 pub mod usage;
 pub mod validation;
+pub mod variables;

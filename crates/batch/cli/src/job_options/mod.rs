@@ -140,9 +140,10 @@ pub struct ExecutionOptions {
     /// command; less than 2s counts as 2s [default for a new Job: 10s].
     #[arg(long, value_name = "DURATION", value_parser = parse_grace_period)]
     pub grace_period: Option<Duration>,
-    /// Set an environment variable, or pass on your own with just NAME; may be repeated.
+    /// Set an environment variable; may be repeated. Just NAME passes on your own, which then
+    /// appears in neither the Job nor the history.
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = parse_variable)]
-    pub env: Vec<(String, String)>,
+    pub env: Vec<(String, Option<String>)>,
 }
 
 /// Options that each set one `piecework.dev/` annotation.
@@ -252,12 +253,12 @@ fn check_duration(text: &str) -> Result<String, InvalidValue> {
     parse_duration(text).map(|_| text.to_owned())
 }
 
-fn parse_variable(text: &str) -> Result<(String, String), InvalidValue> {
+fn parse_variable(text: &str) -> Result<(String, Option<String>), InvalidValue> {
     match text.split_once('=') {
         Some(("", _)) => Err(InvalidValue::new("expected NAME=VALUE")),
-        Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
+        Some((name, value)) => Ok((name.to_owned(), Some(value.to_owned()))),
         None => std::env::var(text)
-            .map(|value| (text.to_owned(), value))
+            .map(|_| (text.to_owned(), None))
             .map_err(|error| InvalidValue::new(format!("{error}; export it, or use {text}=VALUE"))),
     }
 }
@@ -303,6 +304,16 @@ impl From<CommandOptions> for CommandSpec {
 
 impl From<ExecutionOptions> for ExecutionSpec {
     fn from(options: ExecutionOptions) -> Self {
+        let mut env = Vec::<(String, String)>::new();
+        let mut passed_env = Vec::new();
+        for (name, value) in options.env {
+            env.retain(|(earlier, _)| *earlier != name);
+            passed_env.retain(|earlier| *earlier != name);
+            match value {
+                Some(value) => env.push((name, value)),
+                None => passed_env.push(name),
+            }
+        }
         Self {
             parallelism: options.parallelism,
             batch: options.batch,
@@ -314,7 +325,8 @@ impl From<ExecutionOptions> for ExecutionSpec {
             max_fails: options.max_fails,
             timeout: options.timeout,
             grace_period: options.grace_period,
-            env: options.env,
+            env,
+            passed_env,
         }
     }
 }

@@ -55,8 +55,9 @@ pub(super) async fn rerun(
     gateway.mode.check_new_work()?;
     let RerunRequest { failed_only, cpus, memory, timeout } = body?.0;
     let changes = parse_limits(&cpus, &memory, &timeout)?;
+    let caller = gateway.caller.as_deref().cloned();
     perform(gateway, async move |client| {
-        Ok(detached::submit_rerun(client, &namespace, &reference, failed_only, changes).await?)
+        Ok(detached::submit_rerun(client, &namespace, &reference, failed_only, changes, caller).await?)
     })
     .await
 }

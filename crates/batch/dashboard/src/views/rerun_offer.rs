@@ -1,28 +1,34 @@
 //! Decides whether the dashboard can rerun a Job, or has to offer a command.
 
+use std::ffi::OsStr;
+
 use futures::{StreamExt, TryStreamExt};
-use piecework_client::{path::escape, untyped::ApiClient};
+use piecework_batch_api::variables::list_secrets;
+use piecework_client::untyped::ApiClient;
 use piecework_explain::{JobSnapshot, JobState, text::quote};
 use piecework_jobs::{
-    build::{host, notice},
-    fields::{reads_stdin, uses_host, uses_work_directory},
+    build::{host, notice, passed_variables},
+    caller::Caller,
+    fields::{reads_stdin, uses_work_directory},
     history::HistoryClient,
 };
 
-use super::{job_row::JobRow, namespaces::build_path};
+use super::job_row::JobRow;
 
-/// Returns whether a rerun needs input, variables or credentials that only a terminal has.
-pub async fn needs_terminal(client: &ApiClient, snapshot: &JobSnapshot) -> bool {
+/// Returns whether a rerun needs input, variables or credentials that only a terminal has. `caller`
+/// is the shell that has started the dashboard.
+pub fn needs_terminal(snapshot: &JobSnapshot, caller: Option<&Caller>) -> bool {
     let job = &snapshot.job;
+    let has_variables = |caller: &Caller| {
+        (host::find_secret(job).is_none() || host::runs_as(job, caller))
+            && (notice::find_secret(job).is_none() || notice::find_own(job, caller).is_some())
+            && passed_variables::list_names(job)
+                .all(|name| caller.variables.contains_key(OsStr::new(name)))
+    };
     // Without a history, files travel through the user's bucket.
-    if reads_stdin(job) || (uses_work_directory(job) && snapshot.record.is_none()) {
-        return true;
-    }
-    let own = host::find_secret(job).filter(|_| uses_host(job)).map(str::to_owned);
-    let Some(secret) = own.or_else(|| notice::find_secret(job)) else { return false };
-    let secrets = build_path("/api/v1", job.metadata.namespace.as_deref(), "secrets");
-    let path = format!("{secrets}/{}", escape(&secret));
-    snapshot.is_archived || client.get(&path).await.is_err()
+    reads_stdin(job)
+        || (uses_work_directory(job) && snapshot.record.is_none())
+        || !(list_secrets(job).is_empty() || caller.is_some_and(has_variables))
 }
 
 /// Formats a `piecework rerun` that means this Job in any directory.

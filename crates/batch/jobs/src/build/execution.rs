@@ -24,7 +24,7 @@ use piecework_batch_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
-    script,
+    passed_variables, script,
     spec::{Batching, CommandSpec, ExecutionSpec},
     threads,
 };
@@ -179,11 +179,16 @@ fn apply_to_container(container: &mut Container, options: &ExecutionSpec, caller
     if let Some(size) = &options.memory {
         set_resource(container, "memory", size);
     }
-    for (name, value) in &options.env {
-        let variable = EnvVar { name: name.clone(), value: Some(escape(value)), value_from: None };
+    let literal = options.env.iter().map(|(name, value)| EnvVar {
+        name: name.clone(),
+        value: Some(escape(value)),
+        value_from: None,
+    });
+    let passed = options.passed_env.iter().map(|name| passed_variables::build_reference(name));
+    for variable in literal.chain(passed) {
         let variables = container.env.get_or_insert_default();
         // Replace in place, because later variables can refer to it.
-        match variables.iter_mut().rfind(|variable| variable.name == *name) {
+        match variables.iter_mut().rfind(|other| other.name == variable.name) {
             Some(existing) => *existing = variable,
             None => variables.push(variable),
         }

@@ -11,6 +11,7 @@ pub mod host;
 mod interpreters;
 pub mod notice;
 mod options;
+pub mod passed_variables;
 mod pod_cache;
 pub mod portability;
 pub mod preview;

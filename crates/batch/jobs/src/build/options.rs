@@ -105,6 +105,8 @@ impl CommandSpec {
         let mut merged: Self = serde_json::from_value(given.into())
             .map_err(|error| Failure::usage(format!("cannot combine the options: {error}")))?;
         merged.execution.env = [self.execution.env, changes.execution.env.clone()].concat();
+        merged.execution.passed_env =
+            [self.execution.passed_env, changes.execution.passed_env.clone()].concat();
         merged.mount = [self.mount, changes.mount.clone()].concat();
         merged.collect = [self.collect, changes.collect.clone()].concat();
         Ok(merged)
@@ -112,8 +114,9 @@ impl CommandSpec {
 
     /// Removes the list entries that `changes` set again, so that the merged lists have each once.
     fn remove_replaced_entries(&mut self, changes: &Self) {
-        let variables = &changes.execution.env;
-        self.execution.env.retain(|(name, _)| variables.iter().all(|(new, _)| new != name));
+        let is_kept = |name: &String| changes.execution.list_variables().all(|new| new != name);
+        self.execution.env.retain(|(name, _)| is_kept(name));
+        self.execution.passed_env.retain(is_kept);
         self.mount.retain(|old| changes.mount.iter().all(|new| new.destination != old.destination));
         self.collect.retain(|pattern| !changes.collect.contains(pattern));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use piecework_batch_api::{extensions::WEBHOOK_SECRET_ANNOTATION, host_process::CALLER_VARIABLE};
+use piecework_batch_api::{extensions::WEBHOOK_SECRET_ANNOTATION, host_process::CALLER_VARIABLE, variables::PASSED_KEY_PREFIX};
 use serde_json::Value;
 
 /// The field that holds a reference, the field of its name, and the kind that it refers to.
@@ -41,8 +41,9 @@ pub fn find_missing(job: &Value, supplied: &[Value]) -> Vec<String> {
 }
 
 fn collect<'a>(value: &'a Value, required: &mut BTreeSet<(&'static str, &'a str)>) {
-    // Each submission creates its own copy of this Secret.
-    if value["name"] == CALLER_VARIABLE {
+    // Each submission creates these Secrets itself.
+    let key = value["secretKeyRef"]["key"].as_str().unwrap_or_default();
+    if value["name"] == CALLER_VARIABLE || key.starts_with(PASSED_KEY_PREFIX) {
         return;
     }
     for (field, name_field, kind) in REFERENCE_FIELDS {

@@ -75,9 +75,16 @@ pub struct ExecutionSpec {
     pub timeout: Option<Duration>,
     pub grace_period: Option<Duration>,
     pub env: Vec<(String, String)>,
+    /// The names that `--env` has without a value.
+    pub passed_env: Vec<String>,
 }
 
 impl ExecutionSpec {
+    /// Returns the names of all variables of `--env`.
+    pub fn list_variables(&self) -> impl Iterator<Item = &String> {
+        self.env.iter().map(|(name, _)| name).chain(&self.passed_env)
+    }
+
     /// Returns whether `--memory` is above an earlier `--max-memory`.
     pub(super) fn has_outgrown(&self, cap: &str) -> bool {
         self.memory.as_deref().and_then(|size| Quantity::parse(size).ok())

@@ -12,7 +12,7 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_batch_api::{
     extensions::JobExtensions, files::UPLOAD_DIRECTORY_ANNOTATION, items::Parameters,
-    sweep::DEPENDS_ON_ANNOTATION,
+    sweep::{DEPENDS_ON_ANNOTATION, DIRECTORY_ANNOTATION},
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_snapshot::named_files::{self, FileState};
@@ -33,7 +33,7 @@ use crate::{
         describe_command,
         files::read_relocation,
         host::runs_as,
-        portability,
+        passed_variables, portability,
         sources::Source,
         spec::{CommandSpec, ExecutionSpec, PolicySpec},
     },
@@ -109,14 +109,16 @@ pub async fn record(
     let view = FileView::from_job(job);
     let working = main_container(job).working_dir.as_deref();
     let directory = find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION).or(working);
-    let identity = directory.and_then(|path| Path::new(path).metadata().ok());
-    let identity = format!("{:?}", identity.map(|found| (found.ino(), found.created().ok())));
+    let identity = identify_directory(directory);
     let mut states = match runs_as(job, caller) {
         true => read_shell(&options, caller, Path::new(directory.unwrap_or("/"))),
         false => BTreeMap::new(),
     };
     // Whoever can read the Job but not the directory cannot guess a variable from its digest.
     states.values_mut().for_each(|state| *state += &identity);
+    for (name, value) in passed_variables::read(job, Some(caller)) {
+        states.extend([describe_passed(job, name, &value.to_string_lossy())]);
+    }
     if uses_here(job) || (uses_host(job) && !uses_upload(job)) {
         states.insert("the directory".into(), identity);
     }
@@ -133,6 +135,17 @@ pub async fn record(
         (!watched.is_empty()).then(|| json!(watched).to_string()),
     );
     Ok(())
+}
+
+fn identify_directory(path: Option<&str>) -> String {
+    let identity = path.and_then(|path| Path::new(path).metadata().ok());
+    format!("{:?}", identity.map(|found| (found.ino(), found.created().ok())))
+}
+
+/// Returns the name and the state of a variable of `--env NAME`, salted like those of the shell.
+fn describe_passed(job: &Job, name: &str, value: &str) -> (String, String) {
+    let salt = identify_directory(find_annotation(job, DIRECTORY_ANNOTATION));
+    (format!("--env {name}"), format!("{value}{salt}"))
 }
 
 /// Makes the manifest of a local run record the ConfigMaps among `objects`, which a rerun reads
@@ -169,7 +182,7 @@ fn read_shell(
         for word in words.filter(|word| !word.contains('/') && seen.insert(word.to_string())) {
             let is_place = PLACE_VARIABLES.contains(&word)
                 || PLACE_PREFIXES.iter().any(|prefix| word.starts_with(prefix));
-            let is_replaced = options.execution.env.iter().any(|(name, _)| name == word);
+            let is_replaced = options.execution.list_variables().any(|name| name == word);
             if let Some(value) = find(word).filter(|_| !is_place && !is_replaced) {
                 states.insert(format!("${word}"), format!("{value:?}"));
             }
@@ -203,11 +216,22 @@ async fn read_version(client: &ApiClient, namespace: &str, name: &str) -> Result
 /// Returns the description and the evidence of each change from `earlier` to `job`, apart from
 /// files and the image.
 pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
-    let [old, new] = match [earlier, job].map(CommandSpec::from_job) {
+    let [mut old, new] = match [earlier, job].map(CommandSpec::from_job) {
         [Ok(old), Ok(new)] => [old, new],
         [Err(_), Err(_)] => return compare_manifests(earlier.clone(), job),
         _ => return vec![("an earlier run has no readable options".into(), String::new())],
     };
+    let [mut before, now] = [earlier, job].map(Context::from_job);
+    let now = now.unwrap_or_default().digests;
+    // The earlier run may have recorded the value of a variable that is now passed on.
+    old.execution.env.retain(|(name, value)| {
+        let (key, state) = describe_passed(job, name, value);
+        let is_same = now.get(&key) == Some(&compute_digest(&state));
+        if let Some(before) = before.as_mut().filter(|_| is_same) {
+            before.digests.insert(key, compute_digest(&state));
+        }
+        !is_same
+    });
     let mut descriptions =
         Vec::from_iter(old.list_differences(&new).iter().map(|flag| format!("{flag} has changed")));
     let mut commands = [&old, &new].map(CommandSpec::quote_command);
@@ -218,10 +242,10 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     {
         commands = [earlier, job].map(|job| describe_command(main_container(job)));
     }
-    if let [before, now] = commands
-        && before != now
+    if let [old, new] = commands
+        && old != new
     {
-        descriptions.push(format!("the command has changed\nbefore: {before}\nnow:    {now}"));
+        descriptions.push(format!("the command has changed\nbefore: {old}\nnow:    {new}"));
     }
     let links = read_relocation(job).links;
     if read_relocation(earlier).links != links {
@@ -231,8 +255,8 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     let [old, new] = [old, new].map(remove_limits);
     let evidence = format!("{old:?} {new:?} {links:?}");
     let mut changes = Vec::from_iter(descriptions.into_iter().map(|text| (text, evidence.clone())));
-    match Context::from_job(earlier) {
-        Some(_) => changes.extend(compare_digests(earlier, job)),
+    match before {
+        Some(before) => changes.extend(compare_digests(&before.digests, &now)),
         None if had_no_name => changes.push((UNRECORDED.into(), evidence)),
         // The first release resumed without a record.
         None => {}
@@ -240,8 +264,10 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     changes
 }
 
-fn compare_digests(earlier: &Job, job: &Job) -> Vec<(String, String)> {
-    let [before, now] = [earlier, job].map(|it| Context::from_job(it).unwrap_or_default().digests);
+fn compare_digests(
+    before: &BTreeMap<String, u32>,
+    now: &BTreeMap<String, u32>,
+) -> Vec<(String, String)> {
     let mut changes = Vec::new();
     for name in BTreeSet::from_iter(before.keys().chain(now.keys())) {
         let digests = (before.get(name), now.get(name));
@@ -263,7 +289,8 @@ fn compare_manifests(mut earlier: Job, job: &Job) -> Vec<(String, String)> {
         names.extend(own.filter(|name| find_variable(old, name) != find_variable(new, name)));
     }
     let variables = names.iter().map(|name| (format!("--env {name} has changed"), String::new()));
-    variables.chain(compare_digests(&earlier, job)).collect()
+    let [before, now] = [&earlier, job].map(|it| Context::from_job(it).unwrap_or_default().digests);
+    variables.chain(compare_digests(&before, &now)).collect()
 }
 
 /// Keeps only the options that decide what an item computes.

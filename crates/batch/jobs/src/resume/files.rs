@@ -19,7 +19,7 @@ use piecework_snapshot::named_files::{FileState, Observation, Role, is_stable, l
 use super::changes::Changes;
 use crate::{
     access::{find_annotation, main_container, pod_spec},
-    build::{host::runs_as, preview::visit_commands},
+    build::{host::runs_as, passed_variables, preview::visit_commands},
     caller::Caller,
     fields::{unescape, uses_host},
     sweep::{ItemList, Survey, SweepRun},
@@ -83,9 +83,11 @@ pub(super) fn list_named(
     let container = main_container(job);
     let inherited = caller.filter(|caller| runs_as(job, caller)).map(|caller| &caller.variables);
     let own = container.env.iter().flatten();
-    let own = BTreeMap::from_iter(
+    let mut own = BTreeMap::from_iter(
         own.filter_map(|variable| Some((&*variable.name, unescape(variable.value.as_ref()?)?))),
     );
+    let passed = passed_variables::read(job, caller);
+    own.extend(passed.map(|(name, value)| (name, value.to_string_lossy().into())));
     let find_shared = |name: &str| match own.get(name) {
         Some(value) => Some(value.as_bytes()),
         None => Some(inherited?.get(OsStr::new(name))?.as_bytes()),

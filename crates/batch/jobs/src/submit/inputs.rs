@@ -6,7 +6,7 @@ use k8s_openapi::api::{
 };
 use kube::ResourceExt;
 use piecework_api::names;
-use piecework_batch_api::items::INPUTS_LABEL;
+use piecework_batch_api::{items::INPUTS_LABEL, variables};
 use piecework_client::{
     path::{escape, namespace_path, object_path},
     untyped::{ApiClient, Failure},
@@ -18,7 +18,7 @@ use crate::{
     build::{
         command::draw_name_suffix,
         host::{self, SecretData},
-        notice, transfer,
+        notice, passed_variables, transfer,
     },
     caller::Caller,
     fields::{find_inputs, uses_host},
@@ -72,7 +72,7 @@ pub async fn create(
 }
 
 /// Creates the Secrets with the environments of a `--host` Job and of a notice, and adds them to
-/// `created`. A rerun for another user, or from the dashboard, gets copies of the earlier Job's.
+/// `created`. A rerun for another user gets copies of the earlier Job's, if those still exist.
 ///
 /// # Errors
 ///
@@ -104,10 +104,29 @@ pub async fn create_environment(
     Ok(())
 }
 
+/// Creates the Secret with the variables of `--env NAME`, if there are any, and adds it to `created`.
+///
+/// # Errors
+///
+/// Fails if `caller` lacks one, or if the request fails.
+pub async fn create_passed_variables(
+    client: &ApiClient,
+    job: &mut Job,
+    caller: Option<&Caller>,
+    created: &mut Vec<CreatedInput>,
+) -> Result<(), Failure> {
+    let data = passed_variables::encode(job, caller)?;
+    if !data.is_empty() {
+        let name = create_secret(client, job, data, created).await?;
+        passed_variables::set_secret(job, &name);
+    }
+    Ok(())
+}
+
 async fn read_secret(client: &ApiClient, job: &Job, name: &str) -> Result<SecretData, Failure> {
     match client.get(&object_path::<Secret>(&job.namespace().unwrap_or_default(), name)).await {
         Err(failure) if failure.is_not_found() => Err(Failure::usage(
-            "the variables of this Job were deleted with it; its user can repeat it with \
+            "the variables of this Job were deleted when it ended; its user can repeat it with \
              `piecework rerun`",
         )),
         secret => Ok(decode::<Secret>(&secret?)?.data.unwrap_or_default()),
@@ -123,7 +142,7 @@ pub(super) async fn create_secret(
 ) -> Result<String, Failure> {
     let namespace = job.metadata.namespace.clone().unwrap_or_default();
     let collection = namespace_path::<Secret>(&namespace);
-    let prefix = format!("{}-env-", job.metadata.name.as_deref().unwrap_or("job"));
+    let prefix = variables::format_secret_prefix(job.metadata.name.as_deref().unwrap_or("job"));
     let name = names::generate(&prefix, draw_name_suffix());
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data});
@@ -137,8 +156,7 @@ pub(super) async fn create_secret(
 /// Returns whether `job` needs the Secret or the list of inputs with this name.
 pub(super) fn refers_to(job: &Job, name: &str) -> bool {
     find_inputs(job).is_some_and(|lines| lines.name() == name)
-        || host::find_secret(job) == Some(name)
-        || notice::find_secret(job).as_deref() == Some(name)
+        || variables::list_secrets(job).iter().any(|secret| secret == name)
         || transfer::find_secret(job) == Some(name)
 }
 
@@ -163,7 +181,11 @@ pub async fn set_owners(
             })
             .collect();
         let patch = json!({"metadata": {"ownerReferences": owners}});
-        reconnect.retry(|| client.merge_patch(&input.path, &patch)).await?;
+        match reconnect.retry(|| client.merge_patch(&input.path, &patch)).await {
+            // The variables of a Job that has already ended are gone.
+            Err(failure) if failure.is_not_found() => {}
+            result => _ = result?,
+        }
     }
     Ok(())
 }

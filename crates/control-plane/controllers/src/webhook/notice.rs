@@ -1,6 +1,8 @@
-//! Creates the Jobs that run `--on-failure` commands, and records how they end.
+//! Creates the Jobs that run `--on-failure` commands, and records how they end. Then deletes the
+//! variables that a Job and its notice have run with.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Secret};
+use kube::api::PropagationPolicy;
 use piecework_batch_api::extensions::{NOTICE_FINALIZER, Notice};
 use piecework_client::{
     Api,
@@ -10,7 +12,10 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    batch::notice::{self, NoticeAction, NoticeState},
+    batch::{
+        notice::{self, NoticeAction, NoticeState},
+        variables,
+    },
     job::is_managed,
     ownership::{self, ObjectRef},
 };
@@ -26,7 +31,7 @@ pub(super) fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
     let queue = queue.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
         let job = delta.object();
-        if ownership::has_finalizer(&job.metadata, NOTICE_FINALIZER) || notice::needs_finalizer(job)
+        if ownership::has_finalizer(&job.metadata, NOTICE_FINALIZER) || notice::needs_finalizer(job) || !variables::list_expired(job).is_empty()
         {
             queue.add(object_key(&job.metadata));
         }
@@ -56,7 +61,7 @@ impl WebhookController {
         }
         let object = ObjectRef::from_meta(&job.metadata);
         let state = match notice::decide(&job, named.as_ref()) {
-            None => return Ok(Requeue::No),
+            None => return self.delete_variables(&job).await.map(|()| Requeue::No),
             Some(NoticeAction::AddFinalizer) => {
                 add_finalizer(&api, &object, NOTICE_FINALIZER).await?;
                 return Ok(Requeue::No);
@@ -70,6 +75,21 @@ impl WebhookController {
         };
         self.record(&api, &job, notice::build_condition(&job, &state, self.clock.now())).await?;
         Ok(Requeue::No)
+    }
+
+    /// Against other API servers, the controllers have no permission for Secrets.
+    async fn delete_variables(&self, job: &Job) -> kube::Result<()> {
+        let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
+        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
+        for name in variables::list_expired(job).iter().filter(|_| self.creates_notices) {
+            if let Some(secret) = find(&secrets, name).await?
+                && variables::is_own(job, &secret.metadata)
+            {
+                let object = ObjectRef::from_meta(&secret.metadata);
+                writes::delete(&secrets, &object, PropagationPolicy::Background).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Fails only if a retry may help.

@@ -15,4 +15,5 @@ pub mod oom_kill;
 pub mod records;
 pub(crate) mod retry_placement;
 pub(crate) mod steering;
+pub mod variables;
 pub mod webhook;

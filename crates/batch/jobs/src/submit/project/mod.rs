@@ -27,6 +27,7 @@ use crate::{
     build::{
         files::read_relocation,
         host::runs_as,
+        passed_variables,
         preview::{format_command, replace_all, visit_commands},
     },
     caller::Caller,
@@ -351,6 +352,9 @@ fn list_variables(job: &Job, caller: Option<&Caller>) -> BTreeMap<String, String
         caller.iter().filter(|each| runs_as(job, each)).flat_map(|each| &each.variables)
     {
         variables.insert(name.to_string_lossy().into(), value.to_string_lossy().into());
+    }
+    for (name, value) in passed_variables::read(job, caller) {
+        variables.insert(name.into(), value.to_string_lossy().into());
     }
     let own = main_container(job).env.iter().flatten();
     variables
