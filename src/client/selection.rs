@@ -21,6 +21,7 @@ use super::{
     bucket,
     interactive::connect,
     kubeconfig::{convert_kubeconfig, load_config, read_kubeconfig},
+    left_behind::LeftBehind,
     local_jobs::LocalHistory,
     offline, print_warning,
     reconnect::LocalServer,
@@ -53,6 +54,7 @@ pub struct Connection {
     pub not_found_hint: Option<String>,
     /// What the user should know before starting a Job there.
     pub submit_warning: Option<String>,
+    pub left_behind: LeftBehind,
 }
 
 impl Connection {
@@ -240,6 +242,7 @@ async fn select_team(login: Login) -> anyhow::Result<Selection> {
         // Local runs are in the namespace `default`.
         option: Some(format!("-n {}", login.credentials.namespace)),
         submit_warning: login.credentials.warning,
+        left_behind: Box::pin(LeftBehind::report()).await,
         ..Connection::new(client, Some(server))
     })))
 }

@@ -195,6 +195,32 @@ pub async fn upgrade(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Moves the directory's personal server into a systemd unit, if the host allows that and it has
+/// none, so that its schedules outlast a reboot.
+///
+/// # Errors
+///
+/// Fails if the server does not start again.
+pub async fn install_if_possible(data_dir: &Path) -> anyhow::Result<()> {
+    if !super::exists(data_dir)? || !unit::is_possible() || unit::is_installed(data_dir) {
+        return Ok(());
+    }
+    if let Err(error) = unit::install(data_dir) {
+        print_warning(&format!("cannot make the server start after a reboot: {error:#}"));
+        return Ok(());
+    }
+    let name = unit::format_name(data_dir);
+    print_note(&format!(
+        "Enabled lingering and the systemd user unit {name}, which starts your personal server at \
+         boot. To undo that, run `systemctl --user disable {name}`."
+    ));
+    let _lock = lock_control(data_dir).await?;
+    if let Some(record) = ServerRecord::read_running(data_dir)? {
+        terminate(&record).await?;
+    }
+    launch(data_dir).await.context("no Job or schedule starts until this is fixed")
+}
+
 /// Says why this process would start a better server than the running one, and returns whether it
 /// would. Warns of lower limits that it cannot remove.
 fn announce_replacement(record: &ServerRecord, data_dir: &Path, purpose: Purpose) -> bool {

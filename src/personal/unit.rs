@@ -44,6 +44,14 @@ pub fn install(data_dir: &Path) -> anyhow::Result<()> {
     run(build_systemctl().args(["--user", "enable", &name])).map(drop)
 }
 
+/// Returns whether systemd runs, and would find a unit. It looks in the account's own home.
+pub(super) fn is_possible() -> bool {
+    let account = Account::find_by_uid(geteuid().as_raw()).ok().flatten();
+    let directory = find_unit_directory().unwrap_or_default();
+    has_systemd()
+        && account.is_some_and(|account| directory == Path::new(&account.home).join(".config/systemd/user"))
+}
+
 /// Returns whether an enabled unit starts this program for the directory.
 pub(super) fn is_installed(data_dir: &Path) -> bool {
     let check = || {

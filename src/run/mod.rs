@@ -69,7 +69,7 @@ use crate::{
         live_run::{self, RunInfo},
         reserve, sweep_lock,
     },
-    personal::{launch::Purpose, locate_warning_file, survival},
+    personal::{launch::{self, Purpose}, locate_warning_file, survival},
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
 
@@ -128,6 +128,7 @@ pub async fn run(
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
     let upload = job.upload.clone();
+    let files = ManifestSources { is_lasting: attach, ..files };
     let loading = load(files, job, &mut caller, &target, true);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     let connecting = async {
@@ -250,6 +251,8 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let gpus = job.execution.gpus.clone();
     let is_queued = schedule.is_none() && job != CommandOptions::default();
     let job = CommandOptions { is_queued, ..job };
+    let files = ManifestSources { is_lasting: true, ..files };
+    let schedule_name = job.name.clone().filter(|_| schedule.is_some());
     let loading = load(files, job, &mut caller, &target, false);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     if let Some(times) = &schedule {
@@ -261,7 +264,9 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         }
         let selection = locate(&server, &after).await;
         let connection = require_server(selection, choose_purpose(check, &gpus)).await?;
-        if connection.is_started || schedule.is_some() {
+        if let Some(name) = &schedule_name {
+            connection.left_behind.ensure_unused(name).map_err(reject)?;
+        } else if connection.is_started {
             print_survival(&connection);
         }
         Ok(Some(connection))
@@ -295,7 +300,15 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         return check_submission(connection, workload, request, &mut interrupts).await;
     }
     let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
-    Ok(submission::run(connection.client, workload, request, interrupts).await)
+    let has_schedule = workload.has_schedule();
+    let code = submission::run(connection.client.clone(), workload, request, interrupts).await;
+    if has_schedule && code == COMPLETE {
+        if let Some(directory) = &connection.data_dir {
+            launch::install_if_possible(directory).await?;
+        }
+        print_survival(&connection);
+    }
+    Ok(code)
 }
 
 /// Runs a Job again, on a temporary server if `options.temporary.directory` is set.

@@ -205,3 +205,9 @@ fn variables_stay_out_of_the_job_and_end_with_it() {
     let script = include_str!("personal/variables_stay_out_of_the_job_and_end_with_it.bash");
     check(&Shell::with_busybox(Account::Root), script);
 }
+
+#[smoke_test(Root)]
+fn a_schedule_changes_only_as_asked() {
+    let script = include_str!("personal/a_schedule_changes_only_as_asked.bash");
+    check(&Shell::new(Account::Root), script);
+}

@@ -62,8 +62,7 @@ impl Problem {
     }
 }
 
-/// Creates the objects in `text` and returns the Jobs. Unlike `piecework submit`, this always
-/// creates a CronJob instead of running it once.
+/// Creates the objects in `text` and returns the Jobs.
 ///
 /// # Errors
 ///
@@ -83,13 +82,9 @@ pub async fn submit_manifest(
         });
         return Err(SubmitError::Invalid(problems.collect()));
     }
-    let (cron_jobs, others): (Vec<_>, Vec<_>) =
-        parsed.documents.into_iter().partition(|document| document.kind() == "CronJob");
-    let selection = selection::select(others, &Default::default())?;
-    for note in &selection.notes {
-        client.warn(note);
-    }
-    let documents = [selection.documents, cron_jobs].concat();
+    let Selection { documents, notes, .. } =
+        selection::select(parsed.documents, &Default::default(), true)?;
+    notes.iter().for_each(|note| client.warn(note));
     validate(client, namespace, &documents).await?;
     if !documents.iter().any(|document| matches!(document.kind(), "Job" | "CronJob")) {
         let message = "the manifest contains no Job or CronJob; add one, or use `piecework apply`";

@@ -27,12 +27,13 @@ pub struct Selection {
     pub skipped_hooks: Vec<Document>,
 }
 
-/// Selects the documents to run.
+/// Selects the documents to run. A server that `is_lasting` gets the CronJobs themselves, unless
+/// `--only` asks to run one.
 ///
 /// # Errors
 ///
 /// Fails if an ordering annotation is invalid, or if a pattern of `filter` matches nothing.
-pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter) -> Result<Selection, Failure> {
+pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter, is_lasting: bool) -> Result<Selection, Failure> {
     let mut notes = filter.apply(&mut documents)?;
     let orders = annotations::parse_all(&documents)?;
     let mut alternatives = Vec::new();
@@ -53,7 +54,7 @@ pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter) -> Result<Sel
     }
     let jobs = || selected.iter().filter(|(document, _)| is_built_in(&document.object, "Job"));
     let keeps_schedules =
-        filter.only.is_empty() && jobs().any(|(_, order)| order.rank.phase == Phase::Install);
+        filter.only.is_empty() && (is_lasting || jobs().any(|(_, order)| order.rank.phase == Phase::Install));
     let job_names = Vec::from_iter(jobs().map(|(job, _)| job.name().to_owned()));
     let is_ordered = selected
         .iter()

@@ -325,11 +325,13 @@ impl<'a> Submission<'a> {
         if inputs::is_chunk(&object) {
             return Ok(inputs::create(client, namespace, &object, &mut self.inputs).await?);
         }
-        let mut remark = "";
+        let mut remark = String::new();
         if request.is_ephemeral_server && document.kind() == "CronJob" && object["spec"].is_object()
         {
             object["spec"]["suspend"] = true.into();
-            remark = " and suspended: a temporary server runs no schedules";
+            remark = " and suspended: a temporary server runs no schedules".into();
+        } else if let ("CronJob", Some(name)) = (document.kind(), object["metadata"]["name"].as_str()) {
+            remark = format!("; to run it now: {}", suggest(client, namespace, &["trigger", name]));
         }
         let (resource, outcome, stored) = if object["metadata"]["name"].is_string() {
             let resources = &self.resources;

@@ -59,6 +59,8 @@ pub struct ReadOptions {
     pub variables: Vec<(String, String)>,
     pub filter: ObjectFilter,
     pub no_devices: bool,
+    /// Set unless the objects go to a temporary server.
+    pub is_lasting: bool,
     /// The user's arguments, which an error extends with its remedy unless they are empty.
     pub command_line: Vec<String>,
 }
@@ -83,7 +85,7 @@ impl ReadOptions {
     }
 }
 
-/// At least one Job, and the objects to create before it.
+/// At least one Job or CronJob, and the objects to create before it.
 #[derive(Debug, Clone, Default)]
 pub struct Workload {
     pub documents: Vec<Document>,
@@ -291,13 +293,14 @@ impl Workload {
         let companion_files = CompanionFiles::new(sources, documents.iter().map(|d| &d.object));
         report(variables::fill(&mut documents, &options.variables)?);
         let Selection { mut documents, cron_jobs, alternatives, notes, skipped_hooks } =
-            selection::select(documents, &options.filter.fill(&options.variables))?;
+            selection::select(documents, &options.filter.fill(&options.variables), options.is_lasting)?;
         report(notes);
         if options.no_devices {
             report(devices::drop_all(&mut documents));
         }
         report(variables::warn_about_literals(&documents));
-        if !documents.iter().any(|document| is_built_in(&document.object, "Job")) {
+        let has = |kind| documents.iter().any(|document| is_built_in(&document.object, kind));
+        if !(has("Job") || (options.is_lasting && has("CronJob"))) {
             // The Job may be misspelled.
             for document in documents.iter().filter(|document| !is_custom(&document.object)) {
                 let version = document.object["apiVersion"].as_str().unwrap_or_default();
@@ -364,6 +367,11 @@ impl Workload {
     /// Returns whether a Job was built with `--on-failure`.
     pub fn has_notice(&self) -> bool {
         self.jobs().any(|job| Notice::from_job(&job).is_some())
+    }
+
+    /// Returns whether a CronJob will be created.
+    pub fn has_schedule(&self) -> bool {
+        self.schedule.is_some() || self.objects().any(|object| is_built_in(object, "CronJob"))
     }
 
     /// Returns whether a Job was built with `--gang`.

@@ -3,6 +3,8 @@
 //! The annotation is a JSON object with the fields of [`CommandSpec`] that differ from their
 //! defaults. `rerun` merges its changes into them, and `--resume` compares them with its own.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::{
     items::raw_bytes,
@@ -161,6 +163,42 @@ impl CommandSpec {
         self.no_collect &= changes.collect.is_empty() && self.upload.is_some();
     }
 
+    /// Names the options that `new` drops, changes and adds, on one line for each of these. The
+    /// values are left out, because they may be secrets.
+    pub fn describe_replacement(&self, new: &Self) -> Vec<String> {
+        let [old, new] = [self, new].map(Self::list_flags);
+        let mut groups = [("drops", Vec::new()), ("changes", Vec::new()), ("adds", Vec::new())];
+        for flag in BTreeSet::from_iter(old.keys().chain(new.keys())) {
+            let group = match (old.get(flag), new.get(flag)) {
+                (before, now) if before == now => continue,
+                (_, None) => 0,
+                (Some(_), _) => 1,
+                (None, _) => 2,
+            };
+            groups[group].1.push(flag.as_str());
+        }
+        let groups = groups.into_iter().filter(|(_, flags)| !flags.is_empty());
+        groups.map(|(verb, flags)| format!("{verb} {}", flags.join(", "))).collect()
+    }
+
+    /// Returns the value of each option that is given, by its flag. Each variable has an entry.
+    fn list_flags(&self) -> Map<String, Value> {
+        let mut fields = self.list_non_default();
+        fields.retain(|name, _| !["command", "isQueued", "env", "passedEnv"].contains(&&**name));
+        let to_flag = |name: String| {
+            let words = name.chars().flat_map(|c| c.is_uppercase().then_some('-').into_iter().chain([c]));
+            format!("--{}", String::from_iter(words).to_lowercase())
+        };
+        let mut flags = Map::from_iter(fields.into_iter().map(|(name, value)| (to_flag(name), value)));
+        for (name, value) in &self.execution.env {
+            flags.insert(format!("--env {name}"), value.as_str().into());
+        }
+        for name in &self.execution.passed_env {
+            flags.insert(format!("--env {name}"), Value::Null);
+        }
+        flags
+    }
+
     /// Names the options that differ from `other` and can change an item's result. The caller
     /// compares the command, the image and the uploaded files separately.
     pub fn list_differences(&self, other: &Self) -> Vec<String> {
@@ -181,7 +219,7 @@ impl CommandSpec {
         // Only the names are listed, because the values may be secrets.
         let variables = subtract_common(&self.execution.env, &other.execution.env);
         let variables = variables.map(|(name, _)| format!("--env {name}"));
-        flags.chain(std::collections::BTreeSet::from_iter(variables)).collect()
+        flags.chain(BTreeSet::from_iter(variables)).collect()
     }
 }
 

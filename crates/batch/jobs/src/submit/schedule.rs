@@ -5,7 +5,7 @@
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::{ResourceExt, core::PartialObjectMeta};
 use piecework_api::cron::annotations::DAYLIGHT_SAVING;
-use piecework_batch_api::items::INPUTS_LABEL;
+use piecework_batch_api::{items::INPUTS_LABEL, sweep::DIRECTORY_ANNOTATION};
 use piecework_client::{
     path::{escape, namespace_path, object_path},
     untyped::{ApiClient, Failure, Reporter, append_query},
@@ -18,10 +18,12 @@ use super::{
     request::SubmitRequest,
 };
 use crate::{
+    access::{find_annotation, job_spec},
     authorship::find_other_user,
-    build::schedule::{find_command_line, read_template},
+    build::{schedule::{find_command_line, read_template}, spec::CommandSpec},
     fields::{MANAGED_BY_LABEL, MANAGER, encode},
     requests::{decode, get_cron_job, list_typed},
+    suggestion::suggest,
 };
 
 /// Stores `cron_job`, and returns the server's version. Afterwards, `inputs` has only the objects
@@ -29,7 +31,7 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Fails if the name belongs to a manifest or another user, or if a request fails.
+/// Fails if the name belongs to a manifest, another user or another directory, or if a request fails.
 pub async fn store(
     client: &ApiClient,
     request: &SubmitRequest,
@@ -47,10 +49,12 @@ pub async fn store(
         found => Some(found?),
     };
     let mut outcome = String::from("created");
+    let mut changes = Vec::new();
     if let Some(earlier) = &earlier {
-        let command = check_replaceable(client, request, earlier).await?;
+        let command = check_replaceable(client, request, earlier, &cron_job).await?;
         outcome =
             neutralize(&format!("replaced (it ran `{command}` at {})", earlier.spec.schedule));
+        changes = describe_changes(&read_template(earlier), &read_template(&cron_job));
         if let Err(failure) = delete_unused_inputs(client, &namespace, &name).await {
             reporter.warn(&format!("failed to delete unused inputs: {failure}"));
         }
@@ -75,6 +79,7 @@ pub async fn store(
     };
     let server = request.server.as_ref().map(|server| format!(" {}", server.describe(&namespace)));
     reporter.report(&format!("cronjob/{name} {outcome}{}", server.unwrap_or_default()));
+    changes.iter().for_each(|change| reporter.report(&format!("  {change}")));
     let owner =
         json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": name, "uid": stored.uid()});
     let metadata = json!({"labels": {MANAGED_BY_LABEL: MANAGER}, "ownerReferences": [owner]});
@@ -84,11 +89,21 @@ pub async fn store(
     Ok(stored)
 }
 
-/// Returns the command of `earlier`, if the caller has scheduled it.
+/// Says how the options of a scheduled command differ from those that it replaces.
+fn describe_changes(earlier: &Job, job: &Job) -> Vec<String> {
+    let [old, new] = [earlier, job].map(|job| CommandSpec::from_job(job).unwrap_or_default());
+    let mut changes = old.describe_replacement(&new);
+    let [before, now] = [earlier, job].map(|job| job_spec(job).completions.unwrap_or(1));
+    changes.extend((before != now).then(|| format!("changes the number of items from {before} to {now}")));
+    changes
+}
+
+/// Returns the command of `earlier`, if the caller has scheduled it in the directory of `new`.
 async fn check_replaceable(
     client: &ApiClient,
     request: &SubmitRequest,
     earlier: &CronJob,
+    new: &CronJob,
 ) -> Result<String, Failure> {
     let name = earlier.name_any();
     let refuse = |reason: &str| {
@@ -102,6 +117,17 @@ async fn check_replaceable(
         && let Some(user) = find_other_user(client, &run, caller).await?
     {
         return Err(refuse(&format!("it belongs to {user}; ask them to delete it")));
+    }
+    let [before, now] = [earlier, new].map(read_template);
+    if let Some(directory) = find_annotation(&before, DIRECTORY_ANNOTATION)
+        && find_annotation(&now, DIRECTORY_ANNOTATION) != Some(directory)
+    {
+        let namespace = earlier.namespace().unwrap_or_default();
+        let delete = suggest(client, &namespace, &["delete", &format!("cronjob/{name}")]);
+        return Err(refuse(&format!(
+            "it belongs to {}; submit from there, run `{delete}` first",
+            neutralize(directory)
+        )));
     }
     find_command_line(earlier).ok_or_else(|| refuse("it comes from a manifest; delete it first"))
 }
