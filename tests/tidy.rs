@@ -114,6 +114,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "codec",
             "content",
             "explain",
+            "fs",
             "history",
             "images",
             "json",

@@ -67,6 +67,7 @@ impl Connection {
             is_started: false,
             not_found_hint: None,
             submit_warning: None,
+            left_behind: LeftBehind::default(),
         }
     }
 

@@ -129,7 +129,7 @@ pub async fn run(
     let gpus = job.execution.gpus.clone();
     let upload = job.upload.clone();
     let files = ManifestSources { is_lasting: attach, ..files };
-    let loading = load(files, job, &mut caller, &target, true);
+    let loading = load(files, job, &mut caller, &target, !attach && !ui);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     let connecting = async {
         if !attach || target.dry_run {
@@ -686,7 +686,7 @@ async fn load(
     job: CommandOptions,
     caller: &mut Caller,
     target: &TargetOptions,
-    is_followed: bool,
+    is_local: bool,
 ) -> Result<Workload, RunError> {
     let files = ManifestSources { command_line: read_command_line(), ..files };
     if files.files.is_empty() {
@@ -696,7 +696,7 @@ async fn load(
     // Loading may have consumed standard input.
     caller.stdin = inspect_stdin();
     if !target.dry_run {
-        workload.connect_caller(caller, is_followed, &Terminal::standard())?;
+        workload.connect_caller(caller, is_local, &Terminal::standard())?;
     }
     Ok(workload)
 }

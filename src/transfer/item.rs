@@ -21,6 +21,7 @@ use nix::{
 };
 use piecework_agent::JournalReader;
 use piecework_batch_api::{
+    variables::UNREADABLE_INPUT_VARIABLE,
     files::WORK_DIRECTORY,
     items::{COMPLETION_INDEX_VARIABLE, Placeholder, raw_bytes},
     transfer::{
@@ -144,6 +145,7 @@ fn create_files(transfer: &Transfer, items: Vec<PlannedItem>) -> std::io::Result
         has_journal: true,
         awaits_records: true,
         copies_to_log: true,
+        has_unreadable_input: env::var_os(UNREADABLE_INPUT_VARIABLE).is_some(),
         files: transfer.has_files().then(|| PlannedFiles {
             directory: WORK_DIRECTORY.into(),
             has_upload: transfer.upload.is_some(),

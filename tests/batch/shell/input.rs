@@ -31,19 +31,45 @@ fn piped_input_reaches_every_attempt_of_a_single_item(place: Place) {
         place,
         r#"
         head -c 3000000 /dev/urandom > random
-        cat random | $RUN -- cat > copy
+        cat random | $RUN -i -- cat > copy
         cmp random copy
-        exits 0 $RUN -- head -1 < <(yes)
+        exits 0 $RUN -i -- head -1 < <(yes)
         grep y out
-        seq 5 | exits 0 $RUN -- true
-        seq 5 | exits 0 $RUN --retries 1 -- sh -c 'wc -l >> counts; ! mkdir once'
+        seq 5 | exits 0 $RUN -i -- true
+        seq 5 | exits 0 $RUN -i --retries 1 -- sh -c 'wc -l >> counts; ! mkdir once'
         xargs < counts | equals '5 5'; rm counts
-        seq 5 | exits 0 $RUN --array 1-2 -- true
-        grep 'standard input is not passed on' err
-        
-        seq 5 | $RUN --name a$$ -- wc -l
+
+        seq 5 | $RUN -i --name a$$ -- wc -l
         exits 2 piecework rerun a$$
         seq 7 | piecework rerun a$$ | equals 7
+        "#,
+    );
+}
+
+#[smoke_test(Root)]
+fn input_is_delivered_or_unreadable_and_a_loop_keeps_its_own(place: Place) {
+    check_in_place(
+        place,
+        r#"
+        for options in '--array 1-2' '--retries 1'; do
+            seq 5 | exits 1 $RUN $options -- cat
+            grep 'piped input, which could not reach its items' err
+        done
+        $RUN --array 1-2 -- cat < /dev/null | equals ''
+        case $RUN in
+        *--attach*)
+            seq 5 | exits 1 $RUN -- cat
+            name=$(seq 5 | ${RUN/run --attach/submit} -- cat)
+            exits 1 piecework wait $name
+            ;;
+        *) seq 5 | $RUN -- wc -l | equals 5 ;;
+        esac
+
+        seq 2 > list
+        for options in '' '--retries 1'; do
+            while read -r n; do $RUN $options -- echo $n 2>> notes; done < list | xargs | equals '1 2'
+        done
+        exits 1 grep 'standard input' notes
         "#,
     );
 }

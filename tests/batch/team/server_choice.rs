@@ -95,3 +95,22 @@ fn a_team_server_that_is_down_fails_its_members_and_nobody_else() {
     std::fs::write("/etc/piecework/server.toml", "team = \"lab\"\n").unwrap();
     check(&team);
 }
+
+#[host_test(Root)]
+fn joining_a_team_does_not_hide_a_personal_schedule() {
+    let team = Team::start(&[]);
+    team.alice.ok(&format!(
+        "{PRELUDE}
+        trap 'piecework server --stop' EXIT
+        schedule() {{ piecework submit --name $1 --schedule @yearly --host -- true; }}
+        PIECEWORK_TEAM_SOCKET=/- schedule nightly
+        for command in 'get cronjobs' 'suspend nightly' 'why nightly' 'delete cronjob/nightly'; do
+            piecework $command 2> err || true
+            grep 'personal server still has cronjob/nightly.*--data-dir' err
+        done
+        exits 2 schedule nightly
+        $(grep -o 'piecework delete cronjob/nightly --data-dir [^`]*' err)
+        exits 0 schedule nightly
+        grep 'created on team server' err"
+    ));
+}

@@ -11,6 +11,7 @@ use piecework_batch_api::{
     items::{ItemIndexes, Parameters, steering},
     run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
     sweep::{Continuation, SweepStatus, find_manifests, uses_resume},
+    variables::has_unreadable_input,
 };
 
 use crate::{
@@ -29,6 +30,9 @@ const MAX_INLINE_BYTES: usize = 60;
 const OOM_KILLED: &str = "OOMKilled";
 const NO_SPARE_MEMORY_NOTE: &str =
     "The node had no more memory to spare. Reserve what an item needs with --memory.";
+const UNREADABLE_INPUT_NOTE: &str = "The command had piped input, which could not reach its items, so \
+    reading theirs fails. To pass it to one item, use `piecework run -i`; to make an item of each \
+    line, --each-line -; and to give them no input, add </dev/null.";
 /// How a shell reports a program that SIGPIPE has ended.
 const SIGPIPE_EXIT_CODE: i32 = 128 + 13;
 const SIGPIPE_NOTE: &str = "Exit code 141 is SIGPIPE: a program wrote to a pipe whose reader, such \
@@ -67,6 +71,13 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let is_sigpipe = |group: &FailureGroup| group.example.exit_code == Some(SIGPIPE_EXIT_CODE);
     if snapshot.is_from_options() && snapshot.failures.iter().any(is_sigpipe) {
         explanation.notes.push(SIGPIPE_NOTE.into());
+    }
+    let pod = snapshot.job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
+    let mut lines = snapshot.failures.iter().flat_map(|group| &group.last_lines);
+    if pod.is_some_and(|pod| pod.containers.iter().any(has_unreadable_input))
+        && lines.any(|line| line.contains("Bad file descriptor"))
+    {
+        explanation.notes.push(UNREADABLE_INPUT_NOTE.into());
     }
     let has_exhausted_node = |group: &FailureGroup| {
         group.example.reason == OOM_KILLED && group.example.memory_limit_bytes.is_none()

@@ -5,6 +5,7 @@ use kube::ResourceExt;
 use piecework_batch_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
     items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION},
+    variables::UNREADABLE_INPUT_VARIABLE,
 };
 use piecework_client::{
     path::namespace_path,
@@ -14,7 +15,7 @@ use piecework_codec::Codec;
 use serde_json::{Value, json};
 
 use crate::access::{
-    find_annotation, job_spec, main_container, main_container_mut, pod_spec, remove_annotations,
+    find_annotation, job_spec, main_container, main_container_mut, pod_spec, remove_annotations, set_variable,
 };
 
 /// The Node label by which `--here` selects its node.
@@ -118,12 +119,18 @@ pub fn has_terminal(job: &Job) -> bool {
 pub fn open_stdin(job: &mut Job, tty: bool) {
     // A batch has no standard input, and a single item needs no batch.
     remove_annotations(job, &[BATCH_ANNOTATION]);
+    set_variable(job, UNREADABLE_INPUT_VARIABLE, None);
     let container = main_container_mut(job);
     container.stdin = Some(true);
     container.stdin_once = Some(true);
     if tty {
         container.tty = Some(true);
     }
+}
+
+/// Makes the items of a command fail to read standard input, instead of finding it empty.
+pub fn make_stdin_unreadable(job: &mut Job) {
+    set_variable(job, UNREADABLE_INPUT_VARIABLE, Some("true".into()));
 }
 
 /// Returns a command's program, unless it depends on the item or comes from the image.

@@ -399,7 +399,11 @@ impl Workload {
         })
     }
 
-    /// Connects commands to the caller's programs and, if they are to be followed, standard input.
+    /// Connects commands to the caller's programs and standard input.
+    ///
+    /// Without `-i`, piped input reaches only an item that reads it directly, which takes a server in
+    /// this process (`is_local`) and a single attempt. Forwarding would also take what the item does
+    /// not read, such as the remaining lines of a `while read` loop.
     ///
     /// # Errors
     ///
@@ -407,12 +411,12 @@ impl Workload {
     pub fn connect_caller(
         &mut self,
         caller: &Caller,
-        is_followed: bool,
+        is_local: bool,
         reporter: &dyn Reporter,
     ) -> Result<(), RunError> {
         let warn = |text: &str| reporter.report(&neutralize(text));
         // A list that has one item today may have more tomorrow.
-        let is_followed = is_followed && (!self.resumes || self.sources.is_empty());
+        let is_direct = is_local && (!self.resumes || self.sources.is_empty());
         for Document { object, .. } in &mut self.documents {
             let Some(job) = &mut read_job(object) else { continue };
             if host::runs_as(job, caller)
@@ -439,14 +443,14 @@ impl Workload {
                     warn("this command reads standard input; type it and press Ctrl-D")
                 }
                 (StdinKind::Data, false)
-                    if is_new && is_followed && fields::is_single_command(job) =>
+                    if is_new && is_direct && fields::is_single_command(job) && !fields::has_retries(job) =>
                 {
                     fields::open_stdin(job, false)
                 }
-                (StdinKind::Data, false) if is_new || self.base.is_some() => reporter.warn(
-                    "standard input is not passed on, because only a single item of \
-                     `piecework run` can read it; use --each-line - or a file",
-                ),
+                (StdinKind::Data, false) if is_new => fields::make_stdin_unreadable(job),
+                (StdinKind::Data, false) if self.base.is_some() && fields::is_command_job(job) => {
+                    fields::make_stdin_unreadable(job)
+                }
                 _ => {}
             }
             write_job(object, job)?;

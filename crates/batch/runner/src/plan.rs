@@ -56,6 +56,8 @@ pub struct Plan {
     pub awaits_records: bool,
     /// Whether the output in the journal is also written to the container's log.
     pub copies_to_log: bool,
+    /// Whether reading standard input fails, instead of finding it empty.
+    pub has_unreadable_input: bool,
     pub umask: Option<u32>,
     /// The directory that `--here` shares with the caller. It is the working directory, and files
     /// in its parents vanish with the container.

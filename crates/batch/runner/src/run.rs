@@ -50,6 +50,9 @@ pub fn run(command: &[OsString]) -> io::Result<u8> {
     if let Ok(number) = std::env::var(named_files::INDEX_OFFSET_VARIABLE) {
         plan.index_offset = serde_json::from_str(&number)?;
     }
+    if plan.has_unreadable_input {
+        rustix::stdio::dup2_stdin(std::fs::File::options().write(true).open("/dev/null")?)?;
+    }
     if let Some(mask) = plan.umask {
         umask(Mode::from_bits_truncate(mask));
     }

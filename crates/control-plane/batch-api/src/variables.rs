@@ -1,12 +1,15 @@
-//! The Secrets that carry a caller's variables to a Job, so that neither the Job nor its record
-//! holds their values.
+//! The variables of a command. A caller's own travel in Secrets, so that neither the Job nor its
+//! record holds their values.
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::EnvVar};
+use k8s_openapi::api::{batch::v1::Job, core::v1::{Container, EnvVar}};
 
 use crate::{extensions::Notice, host_process::CALLER_VARIABLE};
 
 /// Starts the key of each variable that `--env NAME` passes on. The variable's name follows.
 pub const PASSED_KEY_PREFIX: &str = "piecework-env.";
+/// Set if the caller has piped input that cannot reach the items. Reading theirs then fails, as under
+/// `nohup`, instead of giving the result for no input.
+pub const UNREADABLE_INPUT_VARIABLE: &str = "PIECEWORK_UNREADABLE_INPUT";
 
 /// Returns what the names of the Secrets that are created for a Job start with.
 pub fn format_secret_prefix(job_name: &str) -> String {
@@ -33,4 +36,9 @@ pub fn list_secrets(job: &Job) -> Vec<String> {
     names.sort();
     names.dedup();
     names
+}
+
+/// Returns whether the container has [`UNREADABLE_INPUT_VARIABLE`].
+pub fn has_unreadable_input(container: &Container) -> bool {
+    container.env.iter().flatten().any(|variable| variable.name == UNREADABLE_INPUT_VARIABLE)
 }

@@ -82,7 +82,8 @@ pub struct CommandOptions {
     /// Working directory of the command.
     #[arg(long, value_name = "DIR", help_heading = "Files")]
     pub workdir: Option<String>,
-    /// Pass on what you type. Piped input reaches a single item without this option.
+    /// Pass on what you type or pipe in. Without this option, piped input reaches only a single item
+    /// of a local run without retries, and other items fail to read theirs.
     #[arg(short, long)]
     pub interactive: bool,
     /// Give the command a terminal; implies --interactive.

@@ -243,7 +243,7 @@ async fn follow_jobs(
                 let drained = follower.drain(progress).await;
                 follower.download_files(progress).await;
                 drained?;
-                forwarded.map(|note| note.iter().for_each(|note| progress.print_note(note)))
+                forwarded
             };
             let drained = tokio::select! {
                 biased;

@@ -25,6 +25,7 @@ use piecework_batch_api::{
         SWEEP_ANNOTATION,
     },
     transfer::NEXT_RERUN_ANNOTATION,
+    variables::has_unreadable_input,
 };
 use piecework_client::untyped::Failure;
 use piecework_snapshot::relocation::Relocation;
@@ -44,7 +45,7 @@ use crate::{
     },
     caller::Caller,
     fields::{
-        has_terminal, is_command_job, is_single_command, open_stdin, reads_stdin, uses_host,
+        has_terminal, is_command_job, is_single_command, make_stdin_unreadable, open_stdin, reads_stdin, uses_host,
         uses_work_directory,
     },
     sweep::ItemList,
@@ -228,6 +229,8 @@ impl Template<'_> {
         }
         if reads_stdin(self.newest) && is_single_command(job) {
             open_stdin(job, has_terminal(self.newest));
+        } else if has_unreadable_input(main_container(self.newest)) && !reads_stdin(job) {
+            make_stdin_unreadable(job);
         }
     }
 }

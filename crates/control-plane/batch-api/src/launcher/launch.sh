@@ -3,6 +3,7 @@
 # Functions that print text end it with a dot, which protects trailing newlines.
 pw_report=$PIECEWORK_CHECKSUM_FILE pw_tee=
 [ -z "$pw_report" ] || exec 2>&1
+[ -z "$PIECEWORK_UNREADABLE_INPUT" ] || exec 0>/dev/null
 pw_locale=${LC_ALL-unset} LC_ALL=C
 fail() { echo "piecework: $1" >&2; exit 125; }
 find_index() {

@@ -327,6 +327,7 @@ fn build_plan(inputs: &ContainerInputs<'_>, spec: &ContainerSpec) -> Plan {
         termination_message_path: spec.termination_message_path.clone(),
         is_command: spec.is_command,
         copies_to_log: true,
+        has_unreadable_input: piecework_batch_api::variables::has_unreadable_input(inputs.container),
         umask: find_annotation(inputs.pod, UMASK_ANNOTATION).and_then(parse_umask),
         caller_directory: spec.find_caller_directory().map(Path::to_owned),
         scratch_volumes: list_scratch_volumes(spec),

@@ -39,8 +39,8 @@ const MAX_TERMINAL_LINE_BYTES: usize = 4095;
 /// Ctrl-D twice, because the first only sends an unfinished line.
 const TERMINAL_EOF: &[u8] = b"\x04\x04";
 
-/// A note for the user, or why the command may not have received all of its input.
-type ForwardResult = Result<Option<String>, Failure>;
+/// Says why the command may not have received all of its input.
+type ForwardResult = Result<(), Failure>;
 
 /// A task that attaches to each attempt of a command. Dropping it detaches.
 pub struct StdinForwarder {
@@ -77,14 +77,14 @@ impl StdinForwarder {
         }
     }
 
-    /// Waits for the terminal's last output after the Job has finished, and returns any note.
+    /// Waits for the terminal's last output after the Job has finished.
     ///
     /// # Errors
     ///
     /// Fails if the command's input may have been cut short.
     pub async fn finish(mut self) -> ForwardResult {
         drop(self.finished);
-        let result = self.task.join_next().await.unwrap_or(Ok(Ok(None)));
+        let result = self.task.join_next().await.unwrap_or(Ok(Ok(())));
         result
             .map_err(|error| Failure::usage(format!("failed to forward standard input: {error}")))?
     }
@@ -128,17 +128,13 @@ impl Session {
             }
         }
         let name = self.job.object.qualified_name();
-        let bytes = self.source.total_bytes;
         if self.is_truncated {
             return Err(Failure::usage(format!(
                 "the connection to {name} was lost, so it may have read only part of its standard \
                  input; run it again"
             )));
         }
-        // The note helps users whose enclosing `while read` loop has lost its input, as it would to
-        // ssh.
-        Ok((bytes > 0 && !has_terminal(&self.job.job))
-            .then(|| format!("sent {bytes} bytes of standard input to {name}")))
+        Ok(())
     }
 
     /// Serves one attempt until it exits. Returns the reason if the server refuses.
