@@ -77,7 +77,12 @@ impl WithEnv {
     }
 
     fn assert_no_leaks(&self) {
-        assert_eq!(self.run("ls -A data | grep -vx -e images -e runner-cache || true"), "");
+        assert_eq!(
+            self.run(
+                "ls -A data | grep -vx -e images -e runner-cache -e piecework-data-dir || true"
+            ),
+            ""
+        );
         let mounts = fs::read_to_string("/proc/mounts").unwrap();
         assert!(!mounts.contains(self.path().to_str().unwrap()), "{mounts}");
         for entry in fs::read_dir("/proc").unwrap().flatten() {
@@ -139,6 +144,41 @@ fn returns_the_exit_code_of_the_command() {
         assert!(text(&output).contains(stderr), "{script}: {}", text(&output));
     }
     env.assert_no_leaks();
+}
+
+#[host_test(Root)]
+fn bash_keeps_the_cluster_whatever_its_startup_files_export() {
+    let env = WithEnv::new();
+    env.run(
+        "echo 'export KUBECONFIG=/production; seen=bashrc' > .bashrc
+        echo 'KUBECONFIG=/production; seen=other' > other
+        echo '. ~/.bashrc; seen=profile' > .profile
+        echo 'test -f $KUBECONFIG && echo $seen ${BASH_ENV-}' > check",
+    );
+    for (script, expected) in [
+        ("$WITH bash -i < check", "bashrc"),
+        ("$WITH bash -li < check", "profile"),
+        ("$WITH bash --login check", "profile"),
+        ("$WITH bash --rcfile other -ic '. ./check'", "other"),
+        ("$WITH bash --norc -i < check", ""),
+        ("BASH_ENV=other $WITH bash check", "other other"),
+    ] {
+        // Without a session of its own, an interactive shell would take the terminal of the tests.
+        let script = script.replace("$WITH", "setsid --wait $WITH");
+        assert_eq!(env.run(&script).trim(), expected, "{script}");
+    }
+}
+
+#[host_test(Root, Program("zsh"), Program("fish"))]
+fn zsh_and_fish_keep_the_cluster_too() {
+    let output = WithEnv::new().run(
+        "mkdir -p .config/fish; unset XDG_CONFIG_HOME ZDOTDIR
+        echo 'export KUBECONFIG=/production seen=yes' | tee .zshrc > .config/fish/config.fish
+        for shell in 'zsh -i' fish; do
+          setsid --wait $WITH $shell -c 'test -f $KUBECONFIG && echo $seen'
+        done",
+    );
+    assert_eq!(output, "yes\nyes\n");
 }
 
 #[host_test(Root)]

@@ -1,6 +1,6 @@
 //! The child process that becomes the user's command.
 
-use std::{env, ffi::OsString, io::ErrorKind, os::unix::process::CommandExt, process::Command};
+use std::{env, ffi::OsString, io::ErrorKind, os::unix::process::CommandExt};
 
 use anyhow::{Context, ensure};
 use nix::{
@@ -8,7 +8,7 @@ use nix::{
     unistd::getppid,
 };
 
-use super::signals;
+use super::{shell, signals};
 use crate::client::print_error;
 
 /// The variable in which the supervisor passes its PID.
@@ -33,7 +33,9 @@ pub fn execute(command: &[OsString]) -> anyhow::Result<u8> {
         "`piecework with` exited before the command started"
     );
     signals::unblock()?;
-    let error = Command::new(program).args(arguments).env_remove(SUPERVISOR_VARIABLE).exec();
+    let mut command = shell::build_command(program, arguments)
+        .context("cannot write the shell's startup file")?;
+    let error = command.env_remove(SUPERVISOR_VARIABLE).exec();
     print_error(&format!("cannot run {program:?}: {error}"));
     Ok(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
 }

@@ -10,6 +10,7 @@
 
 mod command;
 mod server;
+mod shell;
 mod signals;
 mod supervisor;
 
