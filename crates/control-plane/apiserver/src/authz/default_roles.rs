@@ -92,6 +92,11 @@ pub(crate) fn build_cluster_roles() -> Vec<Value> {
     roles
 }
 
+/// Returns the rule with which earlier releases let the role `view` read uploads.
+pub(crate) fn build_retired_rule() -> Value {
+    json!(Rule::new(&["get", "list"], &[history::GROUP], &["blobs", "jobrecords", "tags"]))
+}
+
 /// Returns the default ClusterRoleBindings.
 pub(crate) fn build_cluster_role_bindings() -> Vec<Value> {
     vec![
@@ -307,6 +312,8 @@ fn build_edit_rules() -> Vec<Rule> {
         Rule::new(&["delete", "deletecollection"], &[history::GROUP], &["jobrecords"]),
         Rule::new(&["update"], &[history::GROUP], &["jobrecords/lease"]),
         Rule::new(&["create", "update"], &[history::GROUP], &["blobs"]),
+        // Like Secrets, uploads can have credentials.
+        Rule::new(&["get"], &[history::GROUP], &["blobs"]),
         Rule::new(&["create", "delete"], &[history::GROUP], &["tags"]),
         Rule::new(WRITE, &["autoscaling"], &["horizontalpodautoscalers"]),
         Rule::new(WRITE, &["networking.k8s.io"], &["ingresses", "networkpolicies"]),
@@ -365,7 +372,9 @@ fn build_view_rules() -> Vec<Rule> {
         Rule::new(READ, &["apps"], &["controllerrevisions"]),
         Rule::new(READ, &["batch"], &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
         Rule::new(READ, &[metrics::GROUP], &["nodes", "pods"]),
-        Rule::new(&["get", "list"], &[history::GROUP], &["blobs", "jobrecords", "tags"]),
+        Rule::new(&["get", "list"], &[history::GROUP], &["jobrecords", "tags"]),
+        // This shows only the quota.
+        Rule::new(&["list"], &[history::GROUP], &["blobs"]),
         Rule::new(
             &["get"],
             &[history::GROUP],

@@ -407,6 +407,8 @@ async fn default_roles_grant_expected_permissions() {
         ("get", "", "pods/log", true, true, true),
         ("create", "", "pods/exec", false, true, true),
         ("get", "", "secrets", false, true, true),
+        ("get", "piecework.dev", "blobs", false, true, true),
+        ("get", "piecework.dev", "jobrecords/log", true, true, true),
         ("create", "", "serviceaccounts/token", false, true, true),
         ("create", "rbac.authorization.k8s.io", "roles", false, false, true),
         ("create", "rbac.authorization.k8s.io", "clusterroles", false, false, false),

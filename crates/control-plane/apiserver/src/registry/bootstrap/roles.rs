@@ -1,7 +1,7 @@
 //! Reconciles the default roles and bindings at startup.
 //!
 //! One transaction creates missing objects and adds missing rules and subjects to those annotated
-//! for auto-update. Nothing is ever removed.
+//! for auto-update. Only a rule that was a default of an earlier release is removed.
 
 use std::collections::BTreeMap;
 
@@ -103,6 +103,10 @@ fn plan_reconcile_op(
             repaired[*field] = json!(items);
         }
     }
+    if let Some(rules) = repaired.get_mut("rules").and_then(Value::as_array_mut) {
+        let retired = default_roles::build_retired_rule();
+        rules.retain(|rule| *rule != retired);
+    }
     if repaired == *current {
         return Ok(None);
     }
@@ -158,5 +162,27 @@ mod tests {
             registry.storage.store.list(PREFIX, None, 0, None).await.unwrap().entries.len(),
             before.len()
         );
+    }
+
+    #[tokio::test]
+    async fn an_upgrade_takes_uploads_from_the_role_view() {
+        let server = crate::tests::server().await;
+        let store = &server.api.registry.storage.store;
+        let key = format!("{PREFIX}clusterroles/system:aggregate-to-view");
+        let read = async || -> Value {
+            serde_json::from_slice(&store.get(&key).await.unwrap().0.unwrap().value).unwrap()
+        };
+        let current = read().await;
+        let mut old = current.clone();
+        old["rules"] = json!([{
+            "apiGroups": ["piecework.dev"],
+            "resources": ["blobs", "jobrecords", "tags"],
+            "verbs": ["get", "list"],
+        }]);
+        let value = keys::encode(&old);
+        let ops = vec![Op::Put { key: key.as_str().into(), expect: Expect::Anything, value }];
+        store.commit(Transaction { ops, relaxed: false }).await.unwrap();
+        seed(&server.api.registry).await.unwrap();
+        assert_eq!(read().await["rules"], current["rules"]);
     }
 }
