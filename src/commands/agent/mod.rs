@@ -278,7 +278,7 @@ fn build_node_options(
         node_name: name.to_owned(),
         data_dir: state_dir.join("node"),
         runner_cache: None,
-        cluster: Some(ClusterNetwork { api: joined.api, service_range }),
+        cluster: Some(ClusterNetwork { api: joined.api, service_range, is_private: false }),
         tls: Pki::build_joined_agent_config(
             &joined.membership.ca_pem,
             joined.membership.serving.clone(),

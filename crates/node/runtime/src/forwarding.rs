@@ -171,6 +171,9 @@ pub struct HostPort {
 /// The complete forwarding configuration of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forwarding {
+    /// Limits `host_ports` and `node_ports` to Pods, and to the host's own connections to the
+    /// bridge. It must not change while the rules are installed.
+    pub is_private: bool,
     /// Pod traffic to this range that matches no Service is rejected instead of leaving the node.
     pub service_range: Option<AddressRange>,
     /// Applies to connections from Pods. Other connections match only through `from_host` or

@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// Keeps one listener per health check port. Dropping the future closes them.
-pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> ! {
+pub async fn run(mut services: watch::Receiver<Arc<Services>>, is_private: bool) -> ! {
     let mut servers = JoinSet::new();
     let mut listeners: BTreeMap<u16, AbortHandle> = BTreeMap::new();
     let error_log = RecentErrors::default();
@@ -56,7 +56,7 @@ pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> ! {
         while servers.try_join_next().is_some() {}
         for port in &desired {
             if let Entry::Vacant(vacant) = listeners.entry(*port) {
-                match listen(*port).await {
+                match listen(*port, is_private).await {
                     Ok(listener) => {
                         vacant.insert(servers.spawn(serve(listener, *port, services.clone())));
                     }
@@ -87,7 +87,10 @@ pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> ! {
 }
 
 /// Binds a dual-stack socket, falling back to IPv4 on hosts without IPv6.
-async fn listen(port: u16) -> io::Result<TcpListener> {
+async fn listen(port: u16, is_private: bool) -> io::Result<TcpListener> {
+    if is_private {
+        return TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    }
     match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
             TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await
@@ -199,7 +202,7 @@ mod tests {
         let address =
             std::net::SocketAddr::from((Ipv4Addr::LOCALHOST, piecework_harness::reserve_port()));
         let (changed, services) = watch::channel(Arc::default());
-        let server = tokio::spawn(run(services));
+        let server = tokio::spawn(run(services, false));
         let rows = [
             (
                 json!([
@@ -267,7 +270,7 @@ mod tests {
     /// out.
     #[tokio::test(start_paused = true)]
     async fn idle_connections_do_not_block_checks() {
-        let listener = listen(0).await.unwrap();
+        let listener = listen(0, false).await.unwrap();
         let address =
             SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port()));
         let (_changed, services) = watch::channel(Arc::default());
@@ -287,5 +290,11 @@ mod tests {
         let response = client.await.unwrap();
         assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
         server.abort();
+    }
+
+    #[tokio::test]
+    async fn a_private_cluster_listens_on_loopback() {
+        let listener = listen(0, true).await.unwrap();
+        assert!(listener.local_addr().unwrap().ip().is_loopback());
     }
 }

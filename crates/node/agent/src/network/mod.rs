@@ -43,6 +43,8 @@ pub struct ClusterNetwork {
     pub api: SocketAddr,
     /// The Service CIDR. Its first usable address belongs to the `kubernetes` Service.
     pub service_range: AddressRange,
+    /// Whether the host opens node ports and host ports only on loopback.
+    pub is_private: bool,
 }
 
 impl ClusterNetwork {
@@ -87,8 +89,11 @@ mod tests {
             ("192.0.2.7:443", "10.43.0.9/32", "10.43.0.9", "192.0.2.7:443"),
         ];
         for (api, range, service, on_host) in rows {
-            let network =
-                ClusterNetwork { api: api.parse().unwrap(), service_range: range.parse().unwrap() };
+            let network = ClusterNetwork {
+                api: api.parse().unwrap(),
+                service_range: range.parse().unwrap(),
+                is_private: false,
+            };
             assert_eq!(
                 (
                     network.api_service().to_string().as_str(),

@@ -262,6 +262,7 @@ mod tests {
         let cluster = ClusterNetwork {
             api: "198.51.100.7:6443".parse().unwrap(),
             service_range: "10.96.0.0/16".parse().unwrap(),
+            is_private: false,
         };
         let routes = compute(&nodes, "a", "192.0.2.1".parse().unwrap(), Some(&cluster));
         let actual: Vec<String> =

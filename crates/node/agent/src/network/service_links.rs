@@ -110,6 +110,7 @@ mod tests {
         let network = ClusterNetwork {
             api: "0.0.0.0:7443".parse().unwrap(),
             service_range: "10.96.0.0/12".parse().unwrap(),
+            is_private: false,
         };
         assert_eq!(
             render(&[build_api_link(&network, false)]),

@@ -350,8 +350,11 @@ impl Network {
         active: &ActiveNetwork,
     ) -> Result<(), NetworkError> {
         let mut relays = self.relays.lock().await;
-        let mut forwarding =
-            Forwarding { service_range: Some(cluster.service_range), ..Forwarding::default() };
+        let mut forwarding = Forwarding {
+            service_range: Some(cluster.service_range),
+            is_private: cluster.is_private,
+            ..Forwarding::default()
+        };
         plan::add_services(&self.services.borrow(), &mut forwarding);
         forwarding.from_host = self.collect_host_service_addresses();
         // Override the Service object: only the agent knows how its Pods reach the API server.
@@ -483,6 +486,7 @@ mod tests {
         let cluster = ClusterNetwork {
             api: "127.0.0.1:1".parse().unwrap(),
             service_range: "10.96.0.0/16".parse().unwrap(),
+            is_private: false,
         };
         let network =
             Network::new(runtime, "n".into(), Some(cluster), pods.clone(), Arc::default());

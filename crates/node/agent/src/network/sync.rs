@@ -61,11 +61,12 @@ pub struct LocalNode {
 /// Runs the sync loops. `local` is `None` if the node cannot have peers.
 pub async fn run(network: &Network, client: kube::Client, local: Option<LocalNode>) -> ! {
     let changed = Arc::clone(&network.changed);
+    let is_private = network.cluster.as_ref().is_some_and(|cluster| cluster.is_private);
     let node_sync = sync_nodes(network, client.clone(), Arc::clone(&changed), local);
     tokio::select! {
         biased;
         never = node_sync => never,
-        never = health::run(network.services.subscribe()) => never,
+        never = health::run(network.services.subscribe(), is_private) => never,
         never = sync_services(network, client, changed) => never,
     }
 }

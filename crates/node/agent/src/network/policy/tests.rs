@@ -48,6 +48,7 @@ fn compile_spec(mut spec: Value) -> PacketFilter {
         cluster: &ClusterNetwork {
             api: "127.0.0.1:40000".parse().unwrap(),
             service_range: "10.96.0.0/12".parse().unwrap(),
+            is_private: false,
         },
         dns_server: DNS,
     })

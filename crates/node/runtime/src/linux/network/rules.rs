@@ -32,6 +32,10 @@ pub fn build_install_script(target: RuleTarget<'_>, forwarding: &Forwarding) -> 
     let RuleTarget { table, bridge, subnet } = target;
     let network = format!("{}/{}", subnet.network, subnet.prefix);
     let gateway = subnet.gateway();
+    let (incoming, outgoing) = match forwarding.is_private {
+        true => (format!("iifname \"{bridge}\" "), format!("ip daddr {gateway} ")),
+        false => Default::default(),
+    };
     // Notes on the rules:
     //
     // - The table is added first so that the deletion always succeeds.
@@ -66,11 +70,11 @@ add rule ip {table} to_host ip daddr != 127.0.0.0/8 iifname != "{bridge}" fib sa
 add rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto . th dport vmap @node_ports
 add chain ip {table} prerouting {{ type nat hook prerouting priority -100; policy accept; }}
 add rule ip {table} prerouting iifname "{bridge}" ip daddr . meta l4proto . th dport vmap @services
-add rule ip {table} prerouting fib daddr type local jump to_host
+add rule ip {table} prerouting {incoming}fib daddr type local jump to_host
 add chain ip {table} output {{ type nat hook output priority -100; policy accept; }}
 add rule ip {table} output ip daddr {gateway} ip daddr . meta l4proto . th dport vmap @services
 add rule ip {table} output ip daddr . meta l4proto . th dport @from_host ip daddr . meta l4proto . th dport vmap @services
-add rule ip {table} output fib daddr type local jump to_host
+add rule ip {table} output {outgoing}fib daddr type local jump to_host
 add chain ip {table} postrouting {{ type nat hook postrouting priority 100; policy accept; }}
 add rule ip {table} postrouting oifname != "lo" ip saddr . ip daddr @itself masquerade
 add rule ip {table} postrouting ip saddr {network} ip daddr @pod_networks return
