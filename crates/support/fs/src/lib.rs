@@ -5,6 +5,8 @@
 //! - [`remove_tree`] removes an untrusted directory tree of any depth without following symbolic
 //!   links or crossing mount points.
 //! - [`walk_tree`] lists a deep tree without running out of descriptors.
+//! - [`pack_tree`] saves a tree that is in use.
+//! - [`is_data_directory`] tells piecework's directories from the user's.
 //!
 //! # Examples
 //!
@@ -26,12 +28,18 @@
 
 mod atomic;
 mod btrfs;
+mod data_directory;
 mod network;
+mod pack;
 pub mod private;
 mod remove;
 mod walk;
 
 pub use atomic::{Durability, write_atomic};
+pub use data_directory::{
+    DOCTOR_PREFIX, find_foreign_entry, is_data_directory, mark_data_directory,
+};
 pub use network::{has_global_locks, is_network_directory, is_network_file};
+pub use pack::{copy_tree, pack_tree, unpack_tree};
 pub use remove::{remove_own_tree, remove_tree};
 pub use walk::{convert_walk_error, walk_tree};
