@@ -73,8 +73,8 @@ pub enum StoreCommand {
     /// output to a bucket. Stop the server first.
     #[command(after_help = super::help::examples::STORE_COPY_HISTORY)]
     CopyHistory(CopyHistoryOptions),
-    /// Back up the store, the CA, the Job history and the content store to a file. Servers can
-    /// keep running.
+    /// Back up the store, the CA, the Job history, the content store and the files of claims to a
+    /// file. Servers can keep running.
     #[command(after_help = super::help::examples::STORE_BACKUP)]
     Backup(BackupOptions),
     /// Restore a backup into a new data directory.

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, bail};
 use piecework_apiserver::{HistoryClaim, pki::Pki};
 use piecework_client::clock::{Clock, SystemClock};
-use piecework_history::{Archive, RestoreOutcome, Retention};
+use piecework_history::{Archive, CLAIM_DIRECTORIES, RestoreOutcome, Retention};
 use piecework_store::{
     EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, copy, copy_snapshot,
     embedded::{self, Attachment},
@@ -49,6 +49,17 @@ pub async fn execute(command: StoreCommand) -> anyhow::Result<()> {
         StoreCommand::CopyHistory(options) => copy_history(options).await,
         StoreCommand::Backup(options) => backup(options).await,
         StoreCommand::Restore(options) => restore(options),
+    }
+}
+
+/// Returns whether the command handles the files of claims. Without root, containers write them
+/// under IDs that only the user namespace has.
+pub fn has_claims(command: &StoreCommand) -> bool {
+    match command {
+        StoreCommand::Backup(options) => resolve_data_dir(options.data_dir.clone())
+            .is_ok_and(|path| CLAIM_DIRECTORIES.iter().any(|name| path.join(name).exists())),
+        StoreCommand::Restore(options) => piecework_history::has_claims(&options.file),
+        _ => false,
     }
 }
 
@@ -156,7 +167,8 @@ async fn open(
 }
 
 fn resolve_data_dir(explicit: Option<PathBuf>) -> anyhow::Result<PathBuf> {
-    explicit.map_or_else(data_dir::default_path, Ok)
+    let path = explicit.map_or_else(data_dir::default_path, Ok)?;
+    data_dir::check_contents(&path).map(|()| path)
 }
 
 async fn backup(options: BackupOptions) -> anyhow::Result<()> {
@@ -181,7 +193,9 @@ async fn backup(options: BackupOptions) -> anyhow::Result<()> {
     };
     match HistoryClaim::read(&*source).await?.map(|(claim, _)| claim) {
         Some(HistoryClaim::Directory { id, server })
-            if shared.is_some() || id != data_dir::load_or_create_id(&directory)? =>
+            if shared.is_some()
+                || !piecework_fs::is_data_directory(&directory)
+                || id != data_dir::load_or_create_id(&directory)? =>
         {
             bail!("the history is in the data directory of {server}; pass that with --data-dir")
         }
@@ -207,10 +221,11 @@ async fn backup(options: BackupOptions) -> anyhow::Result<()> {
     spawn_blocking(write).await?
 }
 
-/// Saves the content of the data directory `directory`, the store and CA of the data directory
-/// `state`, and the archive in `history`.
+/// Saves the content and claims of the data directory `directory`, the store and CA of the data
+/// directory `state`, and the archive in `history`.
 fn write_backup(directory: &Path, state: &Path, history: &Path, file: &Path) -> anyhow::Result<()> {
     let content = directory.join(content::DIRECTORY);
+    let describe_claims = || format!("saved {}, but without the files of claims", file.display());
     if !has_embedded_store(state) {
         // Only `piecework run` leaves a history without a CA. A server on etcd has both.
         if history.is_dir() && !directory.join("pki").exists() {
@@ -218,6 +233,7 @@ fn write_backup(directory: &Path, state: &Path, history: &Path, file: &Path) -> 
             let to = file.display();
             piecework_history::backup_standalone(history, &content, file)
                 .with_context(|| format!("failed to back up {from} to {to}"))?;
+            piecework_history::backup_claims(directory, file).with_context(describe_claims)?;
             print_summary(&format!("backed up the history of {from}, which has no store, to {to}"));
             return Ok(());
         }
@@ -239,10 +255,12 @@ fn write_backup(directory: &Path, state: &Path, history: &Path, file: &Path) -> 
     }
     let mut records = Ok(None);
     let mut bucket = Ok(());
+    let mut claims = Ok(());
     // The history is copied later, so it has the result of every item that the store counts.
     embedded::backup(&state.join("store"), file, &attachments, |file| {
         records = piecework_history::backup(history, file);
         bucket = content::backup_bucket(directory, file);
+        claims = piecework_history::backup_claims(directory, file);
         piecework_history::backup_content(&content, file).map_err(|error| {
             piecework_store::Error::Backend(format!("back up {}: {error}", content.display()))
         })
@@ -253,6 +271,7 @@ fn write_backup(directory: &Path, state: &Path, history: &Path, file: &Path) -> 
     bucket.with_context(|| {
         format!("saved {}, but without the files and images in the bucket", file.display())
     })?;
+    claims.with_context(describe_claims)?;
     let history = match records {
         None => "which has no history".to_owned(),
         Some(count) => format!("with the history and output of {}", count_jobs(count)),
@@ -267,7 +286,9 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
     let directory = data_dir::prepare(Some(resolve_data_dir(options.data_dir)?))?;
     let restore_content = || {
         piecework_history::restore_content(&options.file, &directory.join(content::DIRECTORY))
-            .context("failed to restore the files and images")
+            .context("failed to restore the files and images")?;
+        piecework_history::restore_claims(&options.file, &directory)
+            .context("failed to restore the files of claims")
     };
     if piecework_history::is_standalone_backup(&options.file) {
         let from = options.file.display();

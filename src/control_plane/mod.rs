@@ -36,7 +36,7 @@ use piecework_client::{
 };
 use piecework_controllers::{HostVolumes, certificates::CertificateSigner};
 use piecework_images::engine::EngineUse;
-use piecework_runtime::Runtime;
+use piecework_runtime::{Runtime, linux::Lifetime};
 use piecework_store::Store;
 use tokio::{
     net::TcpListener,
@@ -120,6 +120,12 @@ impl ControlPlane {
             .with_memory_limit(memory_limit.as_ref().map(|limit| limit.bytes))
             .open(&config.state_dir)
             .await?;
+        if config.run_agent && matches!(config.store, StoreConfig::Embedded) {
+            let directory = config.state_dir.join("volumes");
+            let relocation = store::volumes::relocate(&*store, &directory, &config.node_name);
+            relocation.await.context("failed to point the volumes to this data directory")?;
+        }
+        let node_directory = data_dir::local::prepare_node_directory(&config.state_dir)?;
         let listener = bind(config.listen)?;
         let address = listener.local_addr()?;
         let directory = config.state_dir.join("pki");
@@ -161,7 +167,8 @@ impl ControlPlane {
             store::superseded::mark_stale(&config.state_dir)?;
         }
         let service_range = cluster_ip::format_range().parse().map_err(anyhow::Error::msg)?;
-        let cluster = ClusterNetwork { api: address, service_range };
+        let is_private = config.lifetime != Lifetime::Persistent;
+        let cluster = ClusterNetwork { api: address, service_range, is_private };
         let node_ip = config.node_ip.unwrap_or_else(|| detect_node_address(address.ip()));
         if address.ip().is_unspecified() && config.node_ip.is_none() && node_ip.is_loopback() {
             tracing::warn!(
@@ -251,7 +258,7 @@ impl ControlPlane {
             apiserver,
             node_runtime: None,
             _lock: lock,
-            node_data_dir: config.state_dir.join("node"),
+            node_data_dir: node_directory.join("node"),
             host_shutdown: HostShutdown::default(),
             stop_agent,
             stop_api,

@@ -1,6 +1,7 @@
 //! Opens the store selected by `--store` and the etcd flags.
 
 pub(crate) mod superseded;
+pub(super) mod volumes;
 
 use std::{path::Path, sync::Arc};
 

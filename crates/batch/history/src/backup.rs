@@ -1,11 +1,12 @@
 //! Copies an archive into a SQLite backup file, and back.
 //!
 //! The table `history_files` holds the files of one generation in chunks, because an output can
-//! exceed the size of a SQLite value. `content_files` holds those of the content store.
+//! exceed the size of a SQLite value. `content_files` holds those of the content store, and
+//! `claim_files` a tar archive of each directory with claims.
 
 use std::{
     fs::{File, OpenOptions},
-    io::{self, ErrorKind, Read, Write},
+    io::{self, ErrorKind, Read, Seek, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Component, Path},
 };
@@ -23,6 +24,9 @@ use crate::{
 
 const HISTORY: &str = "history_files";
 const CONTENT: &str = "content_files";
+const CLAIMS: &str = "claim_files";
+/// Where a data directory has the claims of its server, and those that local runs have kept.
+pub const CLAIM_DIRECTORIES: [&str; 2] = ["volumes", "claims"];
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// What [`restore`] has done.
@@ -126,6 +130,50 @@ pub fn restore_content(file: &Path, root: &Path) -> Result<()> {
     Ok(rustix::fs::syncfs(File::open(root)?).map_err(io::Error::from)?)
 }
 
+/// Adds the files of the claims in `data_dir`, which may be in use, to the SQLite database `file`.
+pub fn backup_claims(data_dir: &Path, file: &Path) -> Result<()> {
+    let scratch = std::path::absolute(file)?.with_file_name("");
+    for name in CLAIM_DIRECTORIES {
+        let root = data_dir.join(name);
+        if root.try_exists()? {
+            let packed = piecework_fs::pack_tree(&root, &scratch, |entry| entry != "lost+found")?;
+            let target = begin_table(file, CLAIMS)?;
+            add_file(&target, CLAIMS, name, packed)?;
+            target.execute_batch("COMMIT")?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `file` is readable and has claims.
+pub fn has_claims(file: &Path) -> bool {
+    Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)
+        .is_ok_and(|source| has_table(&source, CLAIMS).unwrap_or(false))
+}
+
+/// Adds what [`backup_claims`] has saved to `data_dir`. A claim that has files there keeps them.
+pub fn restore_claims(file: &Path, data_dir: &Path) -> Result<()> {
+    let source = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    if !has_table(&source, CLAIMS)? {
+        return Ok(());
+    }
+    for name in list_names(&source, CLAIMS)? {
+        let root = data_dir.join(&name);
+        let mut packed = tempfile::tempfile_in(data_dir)?;
+        write_chunks(&source, CLAIMS, &name, &mut packed)?;
+        packed.rewind()?;
+        let unpacked = piecework_fs::unpack_tree(packed, &root, true)?;
+        for entry in std::fs::read_dir(unpacked.path())?.collect::<io::Result<Vec<_>>>()? {
+            match std::fs::rename(entry.path(), root.join(entry.file_name())) {
+                Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {}
+                moved => moved?,
+            }
+        }
+        File::open(root)?.sync_all()?;
+    }
+    Ok(())
+}
+
 /// Like [`backup`] and [`backup_content`], but creates `file` (mode 0600) with nothing else in it.
 ///
 /// # Errors
@@ -147,9 +195,10 @@ pub fn backup_standalone(root: &Path, content: &Path, file: &Path) -> Result<()>
 
 /// Returns whether `file` is readable and was written by [`backup_standalone`].
 pub fn is_standalone_backup(file: &Path) -> bool {
-    let sql = "SELECT group_concat(name) FROM sqlite_schema WHERE type = 'table' AND name != ?";
+    let sql =
+        "SELECT group_concat(name) FROM sqlite_schema WHERE type = 'table' AND name NOT IN (?, ?)";
     Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)
-        .and_then(|source| source.query_row(sql, [CONTENT], |row| row.get::<_, String>(0)))
+        .and_then(|source| source.query_row(sql, [CONTENT, CLAIMS], |row| row.get::<_, String>(0)))
         .is_ok_and(|tables| tables == HISTORY)
 }
 
@@ -222,10 +271,15 @@ fn list_names(source: &Connection, table: &str) -> Result<Vec<String>> {
 fn extract_file(source: &Connection, table: &str, name: &str, path: &Path) -> Result<()> {
     let mut file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    write_chunks(source, table, name, &mut file)?;
+    Ok(file.sync_all()?)
+}
+
+fn write_chunks(source: &Connection, table: &str, name: &str, file: &mut File) -> Result<()> {
     let mut chunks =
         source.prepare(&format!("SELECT data FROM {table} WHERE name = ? ORDER BY chunk"))?;
     for data in chunks.query_map([name], |row| row.get::<_, Vec<u8>>(0))? {
         file.write_all(&data?)?;
     }
-    Ok(file.sync_all()?)
+    Ok(())
 }

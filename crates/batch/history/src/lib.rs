@@ -43,8 +43,8 @@ mod usage;
 
 pub use archive::Archive;
 pub use backup::{
-    RestoreOutcome, backup, backup_content, backup_standalone, is_standalone_backup, restore,
-    restore_content,
+    CLAIM_DIRECTORIES, RestoreOutcome, backup, backup_claims, backup_content, backup_standalone,
+    has_claims, is_standalone_backup, restore, restore_claims, restore_content,
 };
 pub use error::{Error, Result};
 pub use fence::Fence;

@@ -4,11 +4,7 @@
 //! overwrites an existing file or store. A restored store skips ahead so that it does not reuse
 //! revisions issued after the backup.
 
-use std::{
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
-    path::Path,
-    time::Duration,
-};
+use std::{os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
 use rusqlite::{Connection, OpenFlags, OptionalExtension, params};
 
@@ -32,7 +28,8 @@ pub type Attachment = (String, String);
 
 /// Copies the store in `directory` to the new file `to` (mode 0600). The store may be in use.
 ///
-/// `add_history` gets the path of the unfinished copy, and may add the table `history_files`.
+/// `add_history` gets the path of the unfinished copy, and may add the tables `history_files`,
+/// `content_files` and `claim_files`.
 ///
 /// # Errors
 ///
@@ -55,46 +52,33 @@ pub fn backup(
     if to.try_exists().map_err(io_error)? {
         return Err(Error::Backup(BackupError::FileExists(to.to_owned())));
     }
-    let mut name = to.file_name().unwrap_or_default().to_owned();
-    name.push(".partial");
-    let partial = to.with_file_name(name);
-    let _ = std::fs::remove_file(&partial);
-    let write = || -> Result<(), Error> {
-        // Create the file before SQLite does, so that it is never readable by other users.
-        std::fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&partial)
-            .map_err(io_error)?;
-        let connection = Connection::open_with_flags(&source, OpenFlags::SQLITE_OPEN_READ_WRITE)
-            .map_err(sqlite_error)?;
-        connection.execute("VACUUM INTO ?1", [partial.to_string_lossy()]).map_err(sqlite_error)?;
-        let copy = Connection::open(&partial).map_err(sqlite_error)?;
-        let attach = || -> rusqlite::Result<()> {
-            copy.execute_batch(
-                "CREATE TABLE attachments (name TEXT PRIMARY KEY, content TEXT NOT NULL) STRICT;",
+    // Create the file before SQLite does, so that it is never readable by other users. An error
+    // removes it, because partial files would accumulate on a full disk.
+    let parent = std::path::absolute(to).map_err(io_error)?.with_file_name("");
+    let partial = tempfile::NamedTempFile::with_suffix_in(".partial", &parent).map_err(io_error)?;
+    let partial = partial.into_temp_path();
+    let connection = Connection::open_with_flags(&source, OpenFlags::SQLITE_OPEN_READ_WRITE)
+        .map_err(sqlite_error)?;
+    connection.execute("VACUUM INTO ?1", [partial.to_string_lossy()]).map_err(sqlite_error)?;
+    let copy = Connection::open(&partial).map_err(sqlite_error)?;
+    let attach = || -> rusqlite::Result<()> {
+        copy.execute_batch(
+            "CREATE TABLE attachments (name TEXT PRIMARY KEY, content TEXT NOT NULL) STRICT;",
+        )?;
+        for (name, content) in attachments {
+            copy.execute(
+                "INSERT INTO attachments (name, content) VALUES (?1, ?2)",
+                params![name, content],
             )?;
-            for (name, content) in attachments {
-                copy.execute(
-                    "INSERT INTO attachments (name, content) VALUES (?1, ?2)",
-                    params![name, content],
-                )?;
-            }
-            Ok(())
-        };
-        attach().map_err(sqlite_error)?;
-        copy.close().map_err(|(_, cause)| sqlite_error(cause))?;
-        add_history(&partial)?;
-        std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(io_error)?;
-        rename_durably(&partial, to).map_err(io_error)
+        }
+        Ok(())
     };
-    let result = write();
-    if result.is_err() {
-        // Backups usually have distinct names, so partial files would accumulate on a full disk.
-        let _ = std::fs::remove_file(&partial);
-    }
-    result
+    attach().map_err(sqlite_error)?;
+    copy.close().map_err(|(_, cause)| sqlite_error(cause))?;
+    add_history(&partial)?;
+    std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(io_error)?;
+    partial.persist_noclobber(to).map_err(|failure| io_error(failure.error))?;
+    std::fs::File::open(parent).and_then(|parent| parent.sync_all()).map_err(io_error)
 }
 
 fn rename_durably(from: &Path, to: &Path) -> std::io::Result<()> {
@@ -208,8 +192,10 @@ fn prepare_restored_database(
             .saturating_add(RESTORE_REVISION_BUMP.cast_signed())
             .max(min_revision.cast_signed());
         connection.execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [bumped])?;
-        connection
-            .execute_batch("DROP TABLE attachments; DROP TABLE IF EXISTS history_files; VACUUM;")?;
+        connection.execute_batch(
+            "DROP TABLE attachments; DROP TABLE IF EXISTS history_files;
+            DROP TABLE IF EXISTS content_files; DROP TABLE IF EXISTS claim_files; VACUUM;",
+        )?;
         Ok(attachments)
     };
     let attachments = extract().map_err(&sqlite_error)?;
@@ -331,5 +317,15 @@ mod tests {
         let duplicates = vec![("ca.crt".to_owned(), "text".to_owned()); 2];
         assert!(backup(&store_dir, &backups.join("monday"), &duplicates, |_| Ok(())).is_err());
         assert_eq!(std::fs::read_dir(&backups).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn backup_leaves_the_files_beside_it_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        drop(EmbeddedStore::open(&path("store"), EmbeddedOptions::default()).unwrap());
+        std::fs::write(path("monday.partial"), "mine").unwrap();
+        backup(&path("store"), &path("monday"), &[], |_| Ok(())).unwrap();
+        assert_eq!(std::fs::read_to_string(path("monday.partial")).unwrap(), "mine");
     }
 }
