@@ -3,14 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
-use piecework_fs::is_network_directory;
+use anyhow::{bail, ensure};
 use piecework_runtime::linux::rootless_session;
 
 use crate::{
     cli::ServerOptions,
     client::print_note,
-    data_dir,
+    data_dir::{self, local::prepare_node_directory},
     node::{orphans, ownership},
     personal::{
         self, format_command,
@@ -38,8 +37,8 @@ pub fn prepare_process(process: &mut Process, options: &mut ServerOptions) -> an
     }
     let (chosen, is_default) = choose_directory(options)?;
     let directory = if is_default { personal::locate(chosen) } else { chosen };
-    let has_node = (directory.join("runtime").try_exists())
-        .with_context(|| format!("cannot read data directory {}", directory.display()))?;
+    data_dir::check_contents(&directory)?;
+    let has_node = prepare_node_directory(&directory)?.join("runtime").exists();
     options.data_dir = Some(directory);
     if has_node && !data_dir::is_root() && rootless_session::is_available() {
         process.enter_rootless(&mut options.data_dir)?;
@@ -68,18 +67,14 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         return stop(&chosen, &options).await;
     }
     let mut directory = data_dir::prepare(Some(chosen))?;
+    if is_default {
+        directory = launch::prepare_default_directory()?;
+    }
     if options.personal.install {
-        ensure!(
-            !is_network_directory(&directory),
-            "{} is on a network filesystem, so its server is in a temporary directory; for \
-             lasting schedules, set PIECEWORK_DATA_DIR to a local one and submit them again",
-            directory.display()
-        );
+        launch::check_location(&directory)?;
         unit::install(&directory)?;
         print_note(&format!("Enabled the systemd user unit {}.", unit::format_name(&directory)));
         launch::stop(&directory).await?;
-    } else if is_default {
-        directory = launch::prepare_default_directory()?;
     }
     if !launch::start(&directory, Purpose::Submit { uses_gpus: true }).await? {
         print_note(&format!("The personal server of {} is running.", directory.display()));
@@ -114,7 +109,7 @@ async fn stop(directory: &Path, options: &ServerOptions) -> anyhow::Result<()> {
     } else {
         print_note(&format!("The server of {} is stopped.", directory.display()));
     }
-    if !directory.join("runtime").exists() {
+    if !prepare_node_directory(directory)?.join("runtime").exists() {
         return Ok(());
     }
     // A submission then waits, instead of starting a server that finds the directory in use.

@@ -85,15 +85,18 @@ pub struct KeptClaim {
 /// Fails if their parent exists and cannot be read.
 pub fn list_runs(data_dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let local = super::local::prepare(data_dir)?;
-    let parent = local.join(DIRECTORY);
-    let entries = match fs::read_dir(&parent) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.with_context(|| format!("failed to read {}", parent.display()))?,
-    };
     // A run that still has its working directory can be in the middle of `keep`.
     let has_ended = |entry: &DirEntry| !ephemeral::is_locked(&local.join(entry.file_name()));
-    let runs = entries.flatten().filter(has_ended).map(|entry| entry.path());
-    let mut runs = Vec::from_iter(runs.filter(|path| is_run(path)));
+    let mut runs = Vec::new();
+    // The local directory has the claims of earlier releases, and those that could not be copied.
+    for parent in BTreeSet::from([data_dir.join(DIRECTORY), local.join(DIRECTORY)]) {
+        let entries = match fs::read_dir(&parent) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            entries => entries.with_context(|| format!("failed to read {}", parent.display()))?,
+        };
+        let ended = entries.flatten().filter(has_ended).map(|entry| entry.path());
+        runs.extend(ended.filter(|path| is_run(path)));
+    }
     runs.sort_by_cached_key(|run| run.metadata().and_then(|run| run.modified()).ok());
     Ok(runs)
 }
@@ -148,10 +151,12 @@ pub fn find_kept(data_dir: &Path, job_uid: &str) -> Vec<PathBuf> {
 ///
 /// Fails if a volume cannot be moved. The run's directory must then be left in place.
 pub fn keep(data_dir: &Path, run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>> {
-    let target = run_dir.with_file_name(DIRECTORY).join(run_dir.file_name().unwrap_or_default());
+    let run = Path::new(DIRECTORY).join(run_dir.file_name().unwrap_or_default());
+    let target = run_dir.with_file_name(&run);
     let is_rootless = crate::host::find_rootless_account().is_some();
     let move_volumes = || {
         let mut messages = Vec::new();
+        let mut kept = Vec::new();
         let mut bytes = 0;
         let volumes = match fs::read_dir(run_dir.join("volumes")) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(messages),
@@ -164,18 +169,38 @@ pub fn keep(data_dir: &Path, run_dir: &Path, owners: &ClaimOwners) -> anyhow::Re
             }
             let claim = owners.claims.get(&name).unwrap_or(&name);
             // Claims in different namespaces can have the same name.
-            let path = target.join(if target.join(claim).exists() { &name } else { claim });
+            let entry = if target.join(claim).exists() { &name } else { claim };
+            let path = target.join(entry);
             fs::create_dir_all(&target)?;
             // Only a hint for reruns, which must not keep the volumes from being moved.
             let _ = fs::write(target.join(JOBS_FILE), owners.jobs.join("\n"));
             fs::rename(volume.path(), &path)?;
-            messages.push(format!("kept the contents of claim {claim} in {}", path.display()));
+            kept.push((claim.clone(), entry.clone()));
             if is_rootless && let Err(error) = hand_over(&path) {
-                messages.push(format_warning(format!("you may not own all of them ({error})")));
+                messages.push(format_warning(format!(
+                    "you may not own all files of claim {claim} ({error})"
+                )));
             }
             bytes += measure_tree(&path).map_or(0, |size| size.bytes);
         }
-        if !messages.is_empty() {
+        if !kept.is_empty() {
+            let mut place = data_dir.join(&run);
+            if place != target {
+                match piecework_fs::copy_tree(&target, &place, |_| true) {
+                    Ok(()) => piecework_fs::remove_own_tree(&target)?,
+                    Err(error) => {
+                        messages.push(format_warning(format!(
+                            "cannot copy the claims to {} ({error}); move them before the system \
+                             cleans up",
+                            place.display()
+                        )));
+                        place.clone_from(&target);
+                    }
+                }
+            }
+            messages.extend(kept.iter().map(|(claim, entry)| {
+                format!("kept the contents of claim {claim} in {}", place.join(entry).display())
+            }));
             let data_dir = quote(&data_dir.to_string_lossy());
             messages.push(format!(
                 "that takes {}; to list what all runs have kept, run `piecework claims --data-dir \

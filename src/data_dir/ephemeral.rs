@@ -40,6 +40,8 @@ const MOUNTS_MARKER: &str = "has-mounts";
 /// The locked working directory of a temporary server.
 pub struct EphemeralDir {
     directory: TempDir,
+    /// The data directory, which is not its parent if that is on a network filesystem.
+    base: PathBuf,
     _lock: File,
 }
 
@@ -47,13 +49,13 @@ impl EphemeralDir {
     /// Creates a directory for `base`. It is not removed on drop, because after an error the next
     /// run needs its contents to stop leftover containers.
     pub fn new(base: &Path) -> anyhow::Result<Self> {
-        let base = &local::prepare(base)?;
+        let parent = local::prepare(base)?;
         let directory = tempfile::Builder::new()
             .prefix(PREFIX)
             .disable_cleanup(true)
-            .tempdir_in(base)
+            .tempdir_in(&parent)
             .with_context(|| {
-                format!("failed to create a working directory in {}", base.display())
+                format!("failed to create a working directory in {}", parent.display())
             })?;
         // Lock before renaming, so that other runs never see the file unlocked.
         let temp_path = directory.path().join("starting");
@@ -62,7 +64,7 @@ impl EphemeralDir {
         lock.lock().context("failed to lock the ephemeral server's directory")?;
         fs::rename(&temp_path, directory.path().join(LOCK_FILE))
             .context("failed to rename the ephemeral server's lock file")?;
-        let created = Self { directory, _lock: lock };
+        let created = Self { directory, base: base.into(), _lock: lock };
         if can_mount() {
             created.create_marker(MOUNTS_MARKER, "")?;
         }
@@ -93,16 +95,25 @@ impl EphemeralDir {
     /// Returns where [`Self::keep_results`] moves the directory.
     pub fn kept_path(&self) -> PathBuf {
         let name = self.path().file_name().unwrap_or_default();
-        self.path().with_file_name(format!("kept-{}", name.display()))
+        self.base.join(format!("kept-{}", name.display()))
     }
 
     /// Turns the directory into a data directory with only its history and content. Copies
-    /// nothing, because the disk may be full.
+    /// nothing within one filesystem, because the disk may be full.
     pub fn keep_results(self) -> anyhow::Result<()> {
+        const RESULTS: [&str; 2] = [history::DIRECTORY, content::DIRECTORY];
         let kept = self.kept_path();
-        fs::rename(self.path(), &kept)
-            .and_then(|()| remove_all_except(&kept, &[history::DIRECTORY, content::DIRECTORY]))
-            .with_context(|| format!("failed to move the results to {}", kept.display()))
+        let renamed = self.path().with_file_name(kept.file_name().unwrap_or_default());
+        fs::rename(self.path(), &renamed)
+            .and_then(|()| remove_all_except(&renamed, &RESULTS))
+            .with_context(|| format!("failed to move the results to {}", kept.display()))?;
+        if renamed != kept {
+            local::copy_data_directory(&renamed, &kept, &RESULTS).with_context(|| {
+                format!("the results are in {}, not in {}", renamed.display(), kept.display())
+            })?;
+            piecework_fs::remove_tree(&renamed)?;
+        }
+        Ok(())
     }
 
     /// Removes the directory.

@@ -1,14 +1,54 @@
 //! Keeps the state of processes off network filesystems, where other hosts would misread it.
+//!
+//! The system may clean the local directory, so nothing that should last stays there.
 
 use std::{
-    fs::DirBuilder,
+    fs::{self, DirBuilder},
+    io,
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
 use anyhow::Context;
 use piecework_content::Digest;
-use piecework_fs::is_network_directory;
+use piecework_fs::{is_data_directory, is_network_directory};
+
+/// Has a data directory for the personal server of each host, if its parent is shared.
+const HOSTS: &str = "hosts";
+
+/// Returns the data directory of this host's personal server, for one on a network filesystem.
+pub fn locate_host_directory(shared: &Path) -> PathBuf {
+    shared.join(HOSTS).join(crate::host::default_node_name())
+}
+
+/// Returns the argument of [`locate_host_directory`], if `path` is its result.
+pub fn find_shared_directory(path: &Path) -> Option<&Path> {
+    let shared = path.parent()?.parent()?;
+    (locate_host_directory(shared) == path && is_data_directory(shared)).then_some(shared)
+}
+
+/// Returns the parent of a server's `node` and `runtime`, which need a local disk for containers.
+///
+/// # Errors
+///
+/// Fails like [`prepare`].
+pub fn prepare_node_directory(state_dir: &Path) -> anyhow::Result<PathBuf> {
+    match find_shared_directory(state_dir) {
+        Some(_) => prepare(state_dir),
+        None => Ok(state_dir.to_owned()),
+    }
+}
+
+/// Copies the entries `names` of a local directory to a new data directory on a network filesystem.
+pub fn copy_data_directory(from: &Path, to: &Path, names: &[&str]) -> io::Result<()> {
+    if from.join("history").is_dir() {
+        // Without locks across hosts, an archive that exists is open only to the host it names.
+        fs::write(from.join("history/owner"), rustix::system::uname().nodename().to_bytes())?;
+    }
+    piecework_fs::copy_tree(from, to, |name| names.iter().any(|wanted| name == *wanted))?;
+    piecework_fs::private::make_directory(to)?;
+    piecework_fs::mark_data_directory(to)
+}
 
 /// Returns the directory for this host's process state, which is `data_dir` itself if it is local.
 ///
@@ -19,7 +59,10 @@ pub fn prepare(data_dir: &Path) -> anyhow::Result<PathBuf> {
     if !is_network_directory(data_dir) {
         return Ok(data_dir.to_owned());
     }
-    let hash = Digest::of(data_dir.canonicalize()?.as_os_str().as_encoded_bytes()).hex();
+    let data_dir = &data_dir.canonicalize()?;
+    // A personal server shares the namespaces and the devices of the host's local runs.
+    let shared = find_shared_directory(data_dir).unwrap_or(data_dir);
+    let hash = Digest::of(shared.as_os_str().as_encoded_bytes()).hex();
     let name = format!(
         "piecework-{}-{hash:.12}",
         piecework_runtime::linux::rootless_session::read_host_uid()
@@ -47,7 +90,7 @@ fn claim(parent: &Path, name: &str) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::PermissionsExt};
+    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 

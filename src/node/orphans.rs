@@ -24,7 +24,8 @@ use crate::{cli::node::RuntimeChoice, client::print_note, data_dir};
 /// Fails if the directory is in use or another user's, or if its runtime cannot be opened.
 pub async fn list(directory: &Path, choice: &RuntimeChoice) -> anyhow::Result<Vec<String>> {
     let (node, _lock) = open_runtime(directory, choice).await?;
-    let pods = piecework_agent::list_running(&*node.runtime, &directory.join("node")).await?;
+    let node_data = data_dir::local::prepare_node_directory(directory)?.join("node");
+    let pods = piecework_agent::list_running(&*node.runtime, &node_data).await?;
     node.close().await?;
     Ok(pods)
 }
@@ -36,7 +37,7 @@ pub async fn list(directory: &Path, choice: &RuntimeChoice) -> anyhow::Result<Ve
 /// Fails like [`list`], or if a container cannot be stopped.
 pub async fn end(directory: &Path, choice: &RuntimeChoice, grace: Duration) -> anyhow::Result<()> {
     let (node, _lock) = open_runtime(directory, choice).await?;
-    let node_data = directory.join("node");
+    let node_data = data_dir::local::prepare_node_directory(directory)?.join("node");
     let pods = piecework_agent::list_running(&*node.runtime, &node_data).await?;
     if !pods.is_empty() {
         print_note(&format!("Waiting up to {grace:?} to end {}.", format_pods(&pods)));

@@ -150,7 +150,8 @@ pub async fn lock(state_dir: &Path) -> anyhow::Result<File> {
 /// Checks the log directory, because logs are created with a Pod's first container and removed
 /// last.
 pub fn has_pods(state_dir: &Path) -> bool {
-    has_entries(&state_dir.join("node").join("logs"))
+    let local = crate::data_dir::local::prepare_node_directory(state_dir);
+    has_entries(&local.as_deref().unwrap_or(state_dir).join("node").join("logs"))
 }
 
 /// Treats an unreadable directory as non-empty.

@@ -83,6 +83,7 @@ impl NodeRuntime {
             lifetime,
         } = options;
         lower_oom_score();
+        let state_dir = &data_dir::local::prepare_node_directory(state_dir)?;
         let root = state_dir.join("runtime");
         match choice {
             RuntimeChoice::Cri(_) if host_image => bail!(

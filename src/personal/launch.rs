@@ -18,7 +18,7 @@ use piecework_runtime::host::process::wait_exit;
 use super::{
     LOG_FILE, POLL_INTERVAL, USE_LOCK, WARNING_FILE, describe_stop,
     enclosure::Enclosure,
-    explain_if_slow, format_command, gpus, hold, idle,
+    explain_if_slow, find_temporary_directory, format_command, gpus, hold, idle,
     limits::Limits,
     open_for_append,
     record::{ServerRecord, ServerState, read_state},
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     client::{print_note, print_warning},
-    data_dir,
+    data_dir::{self, local},
     team::client::sign_in,
 };
 
@@ -35,6 +35,20 @@ pub(super) const ARGUMENTS: [&str; 5] =
     ["server", "--personal", "--allow-host-processes", "--listen=127.0.0.1:0", "--data-dir"];
 /// Held while a command starts or stops the server.
 const CONTROL_LOCK: &str = "personal-control.lock";
+/// What a server needs to go on elsewhere. Without the first, a directory has no server.
+const LASTING_ENTRIES: [&str; 11] = [
+    super::record::FILE,
+    USE_LOCK,
+    "content",
+    "content-bucket",
+    "history",
+    "instance",
+    "kubeconfig",
+    "node-owner",
+    "personal-gpus.json",
+    "pki",
+    "store",
+];
 const CONFIG_VARIABLE: &str = "PIECEWORK_CONFIG";
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The variables that describe the account, its network and its container engine, in any case. The
@@ -74,16 +88,73 @@ pub enum Purpose {
     Submit { uses_gpus: bool },
 }
 
-/// Returns the default data directory, or one on a local disk if that is on a network filesystem.
+/// Returns the default data directory, or this host's part of it if it is on a network filesystem.
 pub fn prepare_default_directory() -> anyhow::Result<PathBuf> {
     let shared = data_dir::prepare(None)?;
-    let local = data_dir::local::prepare(&shared)?;
-    if local != shared {
-        piecework_fs::private::make_directory(&shared.join("images"))?;
-        // This fails if the link exists.
-        let _ = std::os::unix::fs::symlink(shared.join("images"), local.join("images"));
+    if !is_network_directory(&shared) {
+        return Ok(shared);
     }
-    Ok(local)
+    let own = find_temporary_directory(&shared);
+    let own = data_dir::prepare(own.or_else(|| Some(local::locate_host_directory(&shared))))?;
+    link_images(&shared, &own)?;
+    Ok(own)
+}
+
+fn link_images(shared: &Path, own: &Path) -> io::Result<()> {
+    let images = shared.canonicalize()?.join("images");
+    // This fails if the link exists.
+    let _ = std::os::unix::fs::symlink(&images, own.join("images"));
+    piecework_fs::private::make_directory(&images)
+}
+
+/// Moves the personal server that an earlier release kept in `/var/tmp` into the `shared` data
+/// directory. Its running items go on. It stays if it has volumes, which they may have mounted.
+///
+/// # Errors
+///
+/// Fails if its files cannot be copied. It then remains usable where it is.
+pub async fn leave_temporary_directory(shared: &Path) -> anyhow::Result<()> {
+    let Some(old) = find_temporary_directory(shared) else { return Ok(()) };
+    let _lock = lock_control(&old).await?;
+    let has_volumes = fs::read_dir(old.join("volumes")).is_ok_and(|mut all| all.next().is_some());
+    let record = ServerRecord::read(&old)?.filter(|record| record.state != ServerState::Manual);
+    let Some(record) = record.filter(|_| !has_volumes && Enclosure::detect().is_none()) else {
+        return Ok(());
+    };
+    if record.is_running() {
+        terminate(&record).await?;
+    }
+    let new = local::locate_host_directory(&data_dir::prepare(Some(shared.into()))?);
+    let paths = format!("from {} to {}", old.display(), new.display());
+    local::copy_data_directory(&old, &new, &LASTING_ENTRIES).with_context(|| {
+        format!("cannot move your personal server {paths}, where it would last")
+    })?;
+    link_images(shared, &new)?;
+    for path in LASTING_ENTRIES.iter().map(|name| old.join(name)).filter(|path| path.exists()) {
+        piecework_fs::remove_tree(&path)?;
+    }
+    print_note(&format!("Moved your personal server {paths}."));
+    if record.state == ServerState::Active {
+        let _lock = lock_control(&new).await?;
+        if ServerRecord::read_running(&new)?.is_none() {
+            launch(&new).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no other host would start a server in the same directory.
+///
+/// # Errors
+///
+/// Fails on a network filesystem, except for this host's part of a data directory.
+pub fn check_location(data_dir: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !is_network_directory(data_dir) || local::find_shared_directory(data_dir).is_some(),
+        "a server cannot use {}, which is on a network filesystem; choose a local --data-dir",
+        data_dir.display()
+    );
+    Ok(())
 }
 
 /// Makes the server offer the GPUs that this process's variables list, if they list any. Fails if it
@@ -122,11 +193,7 @@ async fn select_gpus(data_dir: &Path) -> anyhow::Result<()> {
 /// server was stopped and `purpose` does not end that, or inside an [`Enclosure`].
 pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
     let data_dir = &data_dir::prepare(Some(data_dir.into()))?;
-    ensure!(
-        !is_network_directory(data_dir),
-        "a server cannot use {}, which is on a network filesystem; choose a local --data-dir",
-        data_dir.display()
-    );
+    check_location(data_dir)?;
     open_for_append(&data_dir.join(USE_LOCK))?;
     hold(data_dir).await?;
     let _lock = lock_control(data_dir).await?;

@@ -21,12 +21,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use piecework_fs::is_network_directory;
 
 use self::record::{ServerState, read_state};
 use crate::{
     client::print_note,
     config::{self, Environment},
-    data_dir,
+    data_dir::{self, local},
 };
 
 /// Shared by all commands that use the server, which needs it exclusively to exit when idle.
@@ -41,11 +42,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Returns the directory of the server that belongs to the default data directory. It is another
 /// one if that is on a network filesystem and this host has a personal server.
 pub fn locate(data_dir: PathBuf) -> PathBuf {
-    if data_dir.join("kubeconfig").exists() {
+    if data_dir.join("kubeconfig").exists() || !is_network_directory(&data_dir) {
         return data_dir;
     }
-    let local = data_dir::local::prepare(&data_dir).ok();
-    local.filter(|local| local.join(record::FILE).exists()).unwrap_or(data_dir)
+    let own = Some(local::locate_host_directory(&data_dir)).filter(|own| own.exists());
+    own.or_else(|| find_temporary_directory(&data_dir)).unwrap_or(data_dir)
+}
+
+/// Returns the local directory in which an earlier release kept the server of a `shared` one.
+fn find_temporary_directory(shared: &Path) -> Option<PathBuf> {
+    let is_possible = !local::locate_host_directory(shared).exists();
+    let local = local::prepare(shared).ok()?;
+    (is_possible && local != shared && local.join(record::FILE).exists()).then_some(local)
 }
 
 /// Returns whether the directory has a personal server, which need not be running.

@@ -3,7 +3,6 @@
 use std::{path::Path, process::Command};
 
 use nix::sys::signal::Signal;
-use piecework_fs::is_network_directory;
 use piecework_runtime::host::{process::read_proc_file, process_tree::ProcessStat};
 use procfs::{FromRead, process::Stat};
 
@@ -75,12 +74,12 @@ pub fn describe(data_dir: &Path) -> Option<String> {
                 .into()
         }
     };
-    let shared = data_dir::default_path().ok().filter(|path| is_network_directory(path));
-    if let Some(shared) = shared.filter(|path| super::locate(path.clone()) == data_dir) {
+    let shared = data_dir::default_path().ok();
+    if shared.and_then(|path| super::find_temporary_directory(&path)).as_deref() == Some(data_dir) {
         return Some(format!(
-            "The server {verdict}. As {} is on a network filesystem, its Jobs and results are in a \
-             temporary directory; to keep them, set PIECEWORK_DATA_DIR to a local one.",
-            shared.display()
+            "The server {verdict}. Its Jobs and results are in {}, which the system may clean. It \
+             moves to your data directory once you have deleted its PersistentVolumeClaims.",
+            data_dir.display()
         ));
     }
     let first = if record.state == ServerState::Manual { "stop it and " } else { "" };

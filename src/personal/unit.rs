@@ -49,7 +49,9 @@ pub(super) fn is_possible() -> bool {
     let account = Account::find_by_uid(geteuid().as_raw()).ok().flatten();
     let directory = find_unit_directory().unwrap_or_default();
     has_systemd()
-        && account.is_some_and(|account| directory == Path::new(&account.home).join(".config/systemd/user"))
+        && account.is_some_and(|account| {
+            directory == Path::new(&account.home).join(".config/systemd/user")
+        })
 }
 
 /// Returns whether an enabled unit starts this program for the directory.
@@ -87,8 +89,11 @@ pub fn format_name(data_dir: &Path) -> String {
 }
 
 fn render(program: &Path, data_dir: &Path) -> anyhow::Result<String> {
+    let system = piecework_fs::is_network_directory(data_dir).then(rustix::system::uname);
     Ok(format!(
         include_str!("personal.service"),
+        host =
+            system.as_ref().map(|system| system.nodename().to_string_lossy()).unwrap_or_default(),
         command = format_command_line(program, data_dir)?,
         record = escape(&data_dir.join(record::FILE))?,
         log = escape(&data_dir.join(LOG_FILE))?,
