@@ -21,7 +21,7 @@ use piecework_client::{
     clock::{Clock, SystemClock},
     untyped::describe_request_error,
 };
-use piecework_fs::private;
+use piecework_fs::{is_data_directory, private};
 use piecework_history::{
     Archive, AttemptQuery, Origin, PageRequest, RecordQuery, Retention, Scope,
 };
@@ -71,8 +71,9 @@ pub struct Submission {
 impl LocalHistory {
     /// Returns `None` if the directory has no history, or is another user's.
     pub fn open(data_dir: &Path) -> Option<Self> {
-        crate::data_dir::check_owner(data_dir).ok()?;
-        data_dir.join("history").is_dir().then(|| Self { data_dir: data_dir.into() })
+        crate::data_dir::check(data_dir).ok()?;
+        let has_history = is_data_directory(data_dir) && data_dir.join("history").is_dir();
+        has_history.then(|| Self { data_dir: data_dir.into() })
     }
 
     /// Opens the archive. Unlike an in-process API server, this starts no threads.

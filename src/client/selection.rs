@@ -5,7 +5,6 @@
 //! does not depend on which servers are running (docs/guide/queue.md).
 
 use std::{
-    io::ErrorKind,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -213,7 +212,11 @@ pub async fn select(flags: &ServerFlags) -> anyhow::Result<Selection> {
         (_, None) => match sign_in().await {
             Ok(Some(login)) => select_team(login).await,
             Ok(None) | Err(SignInError::Outsider { .. }) => {
-                select_directory(personal::locate(data_dir::default_path()?), true).await
+                let shared = data_dir::default_path()?;
+                if let Err(error) = Box::pin(launch::leave_temporary_directory(&shared)).await {
+                    print_warning(&format!("{error:#}"));
+                }
+                select_directory(personal::locate(shared), true).await
             }
             Err(error) => Err(error.into()),
         },
@@ -252,19 +255,13 @@ async fn select_team(login: Login) -> anyhow::Result<Selection> {
 ///
 /// # Errors
 ///
-/// Fails if it is unreadable or another user's.
+/// Fails if it is unreadable, another user's, or not a data directory.
 pub async fn select_directory(path: PathBuf, is_default: bool) -> anyhow::Result<Selection> {
-    data_dir::check_owner(&path)?;
+    data_dir::check(&path)?;
     if path.join("kubeconfig").exists() {
         return probe_directory(path, is_default).await;
     }
-    match path.read_dir() {
-        // A lack of permission must not look like an empty directory.
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot read data directory {}", path.display()))
-        }
-        _ => Ok(Selection::Directory { path, is_default }),
-    }
+    Ok(Selection::Directory { path, is_default })
 }
 
 fn read_variable() -> Option<PathBuf> {

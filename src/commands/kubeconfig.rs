@@ -49,6 +49,7 @@ pub async fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
         }
     }
     if !has_ca {
+        data_dir::check_contents(&directory)?;
         bail!(
             "no CA found in {}; pass an initialized server data directory with --data-dir",
             directory.display()

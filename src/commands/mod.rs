@@ -25,7 +25,7 @@ use piecework_manifests::error::{COMPLETE, REJECTED};
 
 pub use self::with::{NOT_EXECUTABLE, NOT_FOUND, SERVER_FAILED};
 use crate::{
-    cli::{Arguments, Command, config::LogFormat, node::RuntimeChoice},
+    cli::{Arguments, Command, config::LogFormat, node::RuntimeChoice, store::StoreCommand},
     client::{
         job_location::locate,
         local_jobs::{LocalHistory, LocalJob},
@@ -139,6 +139,8 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
             options.attach |= options.server.has_kubeconfig();
             options.temporary.directory =
                 options.server.data_dir.clone().or_else(find_enclosing_data_dir);
+            // A check or a dry run does not open it, but must not pass what a run would refuse.
+            options.server.data_dir.as_deref().map(data_dir::check_contents).transpose()?;
         }
         // These commands have already read their own configuration file. Setting the directory
         // keeps `data_dir::default_path` from reading another one.
@@ -221,12 +223,13 @@ fn find_rerun_job(options: &RerunOptions, history: &LocalHistory) -> Option<Loca
 /// Returns `false` if the command will run only host processes.
 fn needs_namespaces(command: &Command) -> bool {
     let is_optional = match command {
+        Command::Store(options) if !store::has_claims(&options.command) => return false,
         Command::Run(options) if options.job.host => return false,
         Command::Rerun(options) => return !reruns_on_host(options),
         Command::Run(options) => options.temporary.allow_host_processes,
         Command::Server(options) => options.node.allow_host_processes,
         Command::Agent(options) => options.node.allow_host_processes,
-        Command::Claims(_) => true,
+        Command::Claims(_) | Command::Store(_) => true,
         _ => false,
     };
     !is_optional
@@ -267,6 +270,11 @@ fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
         Command::Claims(options) if options.data_dir.as_ref().is_none_or(|path| path.exists()) => {
             Some(&mut options.data_dir)
         }
+        Command::Store(options) => match &mut options.command {
+            StoreCommand::Backup(options) => Some(&mut options.data_dir),
+            StoreCommand::Restore(options) => Some(&mut options.data_dir),
+            _ => None,
+        },
         _ => None,
     }
 }

@@ -82,7 +82,7 @@ pub(super) async fn find_config(data_dir: Option<PathBuf>) -> anyhow::Result<kub
 }
 
 async fn load_from_directory(data_dir: &Path) -> anyhow::Result<kube::Config> {
-    data_dir::check_owner(data_dir)?;
+    data_dir::check(data_dir)?;
     load_config(&data_dir.join("kubeconfig")).await
 }
 

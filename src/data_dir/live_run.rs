@@ -13,7 +13,7 @@ use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::{check_owner, ephemeral};
+use super::ephemeral;
 
 /// Holds the [`RunInfo`] as JSON.
 const INFO_FILE: &str = "run.json";
@@ -64,7 +64,7 @@ pub struct LiveRun {
 impl LiveRun {
     /// Lists the runs of a data directory, newest first.
     pub fn list(data_dir: &Path) -> Vec<Self> {
-        if check_owner(data_dir).is_err() {
+        if super::check(data_dir).is_err() {
             return Vec::new();
         }
         let mut runs = Vec::from_iter(ephemeral::list_locked(data_dir).filter_map(Self::open));

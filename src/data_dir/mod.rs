@@ -1,6 +1,7 @@
 //! Locates, creates and validates the data directory.
 //!
-//! The directory gets mode 0700, so shared locations such as `/tmp` are rejected.
+//! The directory gets mode 0700, and piecework deletes files in it. One that is neither empty nor
+//! its own is therefore rejected.
 
 pub mod claims;
 pub mod ephemeral;
@@ -19,23 +20,8 @@ use anyhow::{Context, bail};
 
 use crate::config::{self, Environment};
 
-/// System directories that must stay accessible to other users.
-const SHARED_DIRS: [&str; 14] = [
-    "/",
-    "/dev/shm",
-    "/etc",
-    "/home",
-    "/opt",
-    "/run",
-    "/srv",
-    "/tmp",
-    "/usr",
-    "/usr/local",
-    "/var",
-    "/var/cache",
-    "/var/lib",
-    "/var/tmp",
-];
+/// Other users need these even while they are empty.
+const TEMPORARY_DIRS: [&str; 3] = ["/dev/shm", "/tmp", "/var/tmp"];
 
 /// Returns the directory for a command without `--data-dir`: the configured one, or else the
 /// standard one.
@@ -86,7 +72,7 @@ pub fn is_root() -> bool {
 ///
 /// # Errors
 ///
-/// Fails if the directory is a shared system location, belongs to another user or is not writable.
+/// Fails if the directory has other files, belongs to another user or is not writable.
 pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let path = path.map_or_else(default_path, Ok)?;
     let hint = || {
@@ -95,10 +81,9 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
             path.display()
         )
     };
-    if let Some(reason) = find_rejection_reason(&path) {
-        bail!("cannot use data directory {}: {reason}", path.display());
-    }
+    reject(&path, find_rejection_reason(&path))?;
     piecework_fs::private::make_directory(&path).with_context(hint)?;
+    piecework_fs::mark_data_directory(&path).with_context(hint)?;
     let path = path.canonicalize().with_context(hint)?;
     tempfile::tempfile_in(&path).with_context(hint)?;
     Ok(path)
@@ -106,29 +91,45 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 
 /// Returns why an existing directory must not be used, if there is a reason.
 pub(crate) fn find_rejection_reason(path: &Path) -> Option<String> {
-    let path = path.canonicalize().ok()?;
-    if SHARED_DIRS.iter().any(|shared| path == Path::new(shared)) {
-        return Some(
-            "it is shared with other users, who would lose access; \
-             pass a new subdirectory with --data-dir"
-                .to_owned(),
-        );
-    }
     // Files created by root would lock out the owner, and root cannot see the owner's rootless
     // containers.
-    list_other_owners(&path).next().map(describe_owner)
+    describe_other_use(path).or_else(|| list_other_owners(path).next().map(describe_owner))
+}
+
+fn describe_other_use(path: &Path) -> Option<String> {
+    let canonical = path.canonicalize().unwrap_or_default();
+    let reason = match piecework_fs::find_foreign_entry(path) {
+        _ if TEMPORARY_DIRS.iter().any(|shared| canonical == Path::new(shared)) => {
+            "it is shared with other users".to_owned()
+        }
+        Ok(entry) => format!("it is neither empty nor piecework's (it contains {:?})", entry?),
+        // A lack of permission must not look like an empty directory.
+        Err(error) => format!("it cannot be read ({error})"),
+    };
+    Some(format!("{reason}; pass a new or empty directory for piecework's state with --data-dir"))
+}
+
+fn reject(path: &Path, reason: Option<String>) -> anyhow::Result<()> {
+    reason.map_or(Ok(()), |reason| bail!("cannot use data directory {}: {reason}", path.display()))
+}
+
+/// Checks that a directory is piecework's, empty or missing, without changing it.
+///
+/// # Errors
+///
+/// Fails if it has other files.
+pub fn check_contents(path: &Path) -> anyhow::Result<()> {
+    reject(path, describe_other_use(path))
 }
 
 /// Checks that a client can trust the directory, whose kubeconfig and records can name programs.
 ///
 /// # Errors
 ///
-/// Fails if it belongs to a user other than the caller and root.
-pub fn check_owner(path: &Path) -> anyhow::Result<()> {
-    if let Some(owner) = list_other_owners(path).find(|owner| *owner != 0) {
-        bail!("cannot use data directory {}: {}", path.display(), describe_owner(owner));
-    }
-    Ok(())
+/// Fails like [`check_contents`], or if it belongs to a user other than the caller and root.
+pub fn check(path: &Path) -> anyhow::Result<()> {
+    reject(path, list_other_owners(path).find(|owner| *owner != 0).map(describe_owner))?;
+    check_contents(path)
 }
 
 fn list_other_owners(path: &Path) -> impl Iterator<Item = u32> {
@@ -181,14 +182,11 @@ mod tests {
 
     #[test]
     fn rejects_shared_and_foreign_directories() {
-        for path in ["/", "/tmp/", "/var/lib/.."] {
-            assert!(
-                find_rejection_reason(Path::new(path))
-                    .is_some_and(|reason| reason.contains("shared with other users")),
-                "{path}"
-            );
+        for path in ["/", "/tmp/", "/dev/shm", "/var/lib/.."] {
+            assert!(find_rejection_reason(Path::new(path)).is_some(), "{path}");
         }
         let directory = tempfile::tempdir().unwrap();
+        prepare(Some(directory.path().into())).unwrap();
         load_or_create_id(directory.path()).unwrap();
         assert_eq!(find_rejection_reason(directory.path()), None);
         if is_root() {

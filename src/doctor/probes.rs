@@ -177,10 +177,11 @@ fn create_scratch_near(data_dir: &Path) -> anyhow::Result<TempDir> {
 
 fn create_scratch(parent: &Path) -> anyhow::Result<TempDir> {
     let scratch = tempfile::Builder::new()
-        .prefix(".piecework-doctor-")
+        .prefix(piecework_fs::DOCTOR_PREFIX)
         .tempdir_in(parent.canonicalize()?)
         // Omits the random name from the message.
         .map_err(|error| io::Error::from(error.kind()))?;
+    piecework_fs::mark_data_directory(scratch.path())?;
     // A full disk may still have room for a directory.
     let file = scratch.path().join("file");
     fs::write(&file, [0]).and_then(|()| fs::remove_file(&file))?;

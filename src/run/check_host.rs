@@ -69,8 +69,8 @@ impl CheckHost for LocalHost {
         with_history: bool,
     ) -> LocalBoxFuture<'_, Result<kube::Client, RunError>> {
         Box::pin(async move {
-            let history =
-                Some(self.data_dir.as_path()).filter(|path| with_history && path.is_dir());
+            let history = Some(self.data_dir.as_path())
+                .filter(|path| with_history && piecework_fs::is_data_directory(path));
             offline::serve_scratch(history).await.map_err(|error| {
                 RunError::rejected(format!(
                     "cannot check the manifest: {}",

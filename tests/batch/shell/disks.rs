@@ -7,6 +7,7 @@ use super::{Account, Shell, transfer_faults::run_with_small_disk};
 #[host_test(Root)]
 fn command_runs_on_a_nearly_full_disk() {
     let script = r#"
+        touch ../data/piecework-data-dir
         fallocate -l 1080M ../data/filler
         piecework run --host -- echo hi | equals hi
         piecework run --host --upload source --collect result -- touch result

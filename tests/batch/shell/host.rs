@@ -325,6 +325,7 @@ fn another_directory_at_the_same_path_leaves_a_servers_processes_alone() {
         eventually test -e started
         mkdir -p empty copy/runtime
         cp ../data/runtime/identity.json copy/runtime
+        cp ../data/piecework-data-dir copy
         for other in empty copy; do
             unshare --mount sh -ec 'mount --bind $0 ../data
                 exec piecework server --listen 127.0.0.1:0' $other >$other.log 2>&1 &

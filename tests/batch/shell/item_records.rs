@@ -89,7 +89,7 @@ fn an_attached_run_continues_after_an_outage_and_its_batch_waits() {
 #[host_test(Root)]
 fn a_command_is_refused_if_its_results_cannot_be_stored() {
     let script = r#"
-        mkdir -m 700 ../data; touch ../data/history
+        mkdir -m 700 ../data; touch ../data/{piecework-data-dir,history}
         exits 2 piecework run --host -- touch ran
         grep -e --no-history err
         [ ! -e ran ]

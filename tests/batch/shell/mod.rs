@@ -3,6 +3,7 @@
 mod allocations;
 mod conventions;
 mod copies;
+mod data_directory;
 mod disks;
 mod effects;
 pub mod everyday;
@@ -20,6 +21,7 @@ mod node_faults;
 mod notices;
 mod personal;
 mod podman;
+mod ports;
 mod process_tree;
 mod project;
 mod reruns;

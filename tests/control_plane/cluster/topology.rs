@@ -194,7 +194,7 @@ impl ControlPlaneHost {
         let peer = |number: usize| format!("http://10.77.0.{number}:2380");
         let cluster: Vec<String> =
             (1..=SERVERS).map(|number| format!("m{number}={}", peer(number))).collect();
-        let data = host.data.join("etcd");
+        let data = host.data.with_extension("etcd");
         let member_arguments = build_member_arguments(
             &format!("m{number}"),
             &data,
@@ -230,7 +230,7 @@ impl ControlPlaneHost {
         let log = fs::OpenOptions::new()
             .create(true)
             .append(true)
-            .open(self.host.data.join("etcd.log"))
+            .open(self.host.data.with_extension("etcd.log"))
             .unwrap();
         let mut command = self.host.command("etcd");
         command.args(&self.member_arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);

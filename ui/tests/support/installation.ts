@@ -20,6 +20,8 @@ export class Installation {
   constructor(readonly directory = mkdtempSync(join(tmpdir(), "piecework-ui-"))) {
     this.project = join(directory, "survey");
     mkdirSync(this.project, { recursive: true });
+    // Tests keep their own files here too, which piecework accepts only in a directory of its own.
+    writeFileSync(join(directory, "piecework-data-dir"), "");
   }
 
   /**

@@ -63,10 +63,20 @@ pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 pub(crate) fn list_generations(root: &Path) -> io::Result<Vec<u64>> {
     let mut numbers: Vec<u64> = Vec::new();
     for entry in fs::read_dir(root)? {
-        numbers.extend(entry?.file_name().to_string_lossy().parse::<u64>());
+        let entry = entry?;
+        let number = entry.file_name().to_string_lossy().parse::<u64>();
+        numbers.extend(number.ok().filter(|_| !is_foreign(&entry.path())));
     }
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+/// Returns whether a directory has only files that no generation has. Earlier releases accepted a
+/// data directory with the user's own files, such as `history/2024`.
+fn is_foreign(path: &Path) -> bool {
+    let is_own = |name: &str| ["archive.db", "outputs", INCOMPLETE, REPLACED].contains(&name);
+    let entries = Vec::from_iter(fs::read_dir(path).into_iter().flatten().flatten());
+    !entries.is_empty() && !entries.iter().any(|entry| is_own(&entry.file_name().to_string_lossy()))
 }
 
 /// Returns whether a damaged generation is kept.
@@ -190,5 +200,22 @@ impl Generation {
 
     pub(crate) fn outputs(&self) -> PathBuf {
         self.path().join("outputs")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbered_directories_with_other_files_are_no_generations() {
+        let root = tempfile::tempdir().unwrap();
+        let files = ["2024", "2025", "2026"].map(|year| root.path().join(year).join("sales.csv"));
+        for file in &files {
+            fs::create_dir(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+        }
+        assert_eq!(Generation::find_current(root.path()).unwrap().number, 1);
+        assert!(files.iter().all(|file| file.exists()));
     }
 }
