@@ -207,13 +207,19 @@ fn encode_output(
     }
     let quote = if needs_quotes { "\"" } else { "" };
     write(quote)?;
-    visit_blocks(output, is_text, |block| match format {
-        _ if !is_text => write(&BASE64_STANDARD.encode(block)),
-        TableFormat::Csv => write(&String::from_utf8_lossy(block).replace('"', "\"\"")),
-        _ => {
-            let quoted = json!(String::from_utf8_lossy(block)).to_string();
-            write(&quoted[1..quoted.len() - 1])
+    let mut is_first = true;
+    visit_blocks(output, is_text, |block| {
+        let text = if is_text {
+            String::from_utf8_lossy(block)
+        } else {
+            BASE64_STANDARD.encode(block).into()
+        };
+        if format == TableFormat::Json {
+            let quoted = json!(text).to_string();
+            return write(&quoted[1..quoted.len() - 1]);
         }
+        let text = text.replace('"', "\"\"");
+        write(&if std::mem::take(&mut is_first) { escape_formula(&text) } else { text })
     })?;
     write(quote)
 }
@@ -232,10 +238,17 @@ fn create_buffer() -> SpooledTempFile {
 pub(crate) fn format_record(cells: &[String]) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     csv::Writer::from_writer(&mut bytes)
-        .write_record(cells)
+        .write_record(cells.iter().map(|cell| escape_formula(cell)))
         .map_err(|error| Failure::usage(format!("cannot format a row as CSV: {error}")))?;
     bytes.pop();
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Puts an apostrophe before a cell that a spreadsheet would run as a formula.
+fn escape_formula(cell: &str) -> String {
+    let text = cell.trim();
+    let is_formula = text.starts_with(['=', '+', '-', '@']) && text.parse::<f64>().is_err();
+    if is_formula { format!("'{cell}") } else { cell.to_owned() }
 }
 
 /// NUL is valid UTF-8, but ends a field in pandas.
@@ -320,6 +333,21 @@ mod tests {
         let [json, _] = print(TableFormat::Json, "index", &outputs).unwrap();
         assert!(json.contains(r#""loss":18446744073709551617,"field_rate":"\n","#), "{json}");
         assert_eq!(serde_json::from_str::<Value>(&json).unwrap()[0]["loss"], "NaN");
+    }
+
+    #[test]
+    fn csv_marks_formulas_as_text_and_keeps_numbers_exact() {
+        let cells = ["=2+2", "+A1", "-1+2", "@a", "\t=1", "-1.50", "+3", "-1e-5", "a=1"];
+        let record = format_record(&cells.map(String::from)).unwrap();
+        assert_eq!(record, "'=2+2,'+A1,'-1+2,'@a,'\t=1,-1.50,+3,-1e-5,a=1");
+
+        let outputs = ["=SUM(1,2)\n", "-7\n", r#"{"=name":"@value"}"#];
+        let [csv, _] = print(TableFormat::Csv, "index", &outputs).unwrap();
+        for cell in [",\"'=SUM(1,2)\"\n", ",-7\n", ",'=name,", ",'@value,"] {
+            assert!(csv.contains(cell), "{cell} in {csv}");
+        }
+        let [json, _] = print(TableFormat::Json, "index", &outputs).unwrap();
+        assert!(!json.contains('\''), "{json}");
     }
 
     #[test]
