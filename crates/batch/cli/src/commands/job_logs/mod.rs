@@ -75,10 +75,9 @@ pub async fn print(context: &Context, options: &mut LogsOptions) -> Result<bool,
     let printer = Arc::new(Printer::new(&context.terminal, options));
     let logs = JobLogs { context, options, sweep, printer };
     let has_reruns = logs.sweep.newest.continuation.previous.is_some();
-    // A local run keeps the output of a command only in its history, not in the logs of Pods.
-    let needs_all = options.follow
-        || (options.all_pods && has_reruns)
-        || (context.is_run && is_command_job(&latest.job));
+    // Only the record has all of a command's output. The log of its Pod is a limited copy at best.
+    let needs_all =
+        options.follow || (options.all_pods && has_reruns) || is_command_job(&latest.job);
     if options.job.is_set() || (needs_all && !options.previous) {
         logs.print_all(indexes, parts).await?;
     } else if latest.exists && (has_pods(&context.client, &latest.job).await? || logs.awaits_pod())
