@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Capacity of the log queue of `run`. A full queue blocks the readers.
 pub const LOG_QUEUE_CHUNKS: usize = 64;
 
-/// Log lines longer than this are read in chunks.
+/// How much of an unfinished line stays in memory. The rest waits in a temporary file.
 pub const MAX_LOG_LINE_BYTES: usize = 64 << 10;
 
 /// Output from Kubernetes that `run` keeps in memory until its turn. The rest waits in a file.

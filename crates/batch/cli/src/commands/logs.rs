@@ -1,8 +1,8 @@
 //! The `logs` command: prints container logs for a Pod, a workload or a label selector.
 
-use std::{cell::Cell, pin::pin};
+use std::pin::pin;
 
-use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt, stream};
+use futures::{AsyncReadExt, StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kube::ResourceExt;
 use piecework_api::{pod::phase, workload};
@@ -17,6 +17,7 @@ use piecework_client::{
 };
 use piecework_jobs::{
     limits::{MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
+    output::LineBuffer,
     requests::decode,
     scheduled_runs::{check_argument, resolve_to_job},
     sweep::Sweep,
@@ -86,30 +87,13 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
     if let [(_, path)] = &streams[..]
         && !with_prefix
     {
-        return copy_log(context, path).await;
+        return copy_log(context, path, None).await;
     }
     let concurrency = if options.follow { streams.len().max(1) } else { 1 };
-    // The stream whose last printed line is incomplete. The line is split only if another stream
-    // prints in between.
-    let partial_line_owner = Cell::new(None);
-    stream::iter(streams.into_iter().enumerate().map(Ok))
-        .try_for_each_concurrent(concurrency, async |(index, (prefix, path))| {
+    stream::iter(streams.into_iter().map(Ok))
+        .try_for_each_concurrent(concurrency, async |(prefix, path)| {
             let prefix = if with_prefix { prefix } else { String::new() };
-            let mut lines = Box::pin(context.client.open_stream(&path).await?);
-            while let Some(line) = read_line(&mut lines).await.map_err(describe_read_error)? {
-                let is_partial = line.len() == MAX_LOG_LINE_BYTES;
-                let (line_break, prefix) =
-                    match partial_line_owner.replace(is_partial.then_some(index)) {
-                        Some(owner) if owner == index => ("", ""),
-                        Some(_) => ("\n", prefix.as_str()),
-                        None => ("", prefix.as_str()),
-                    };
-                let end = if is_partial { "" } else { "\n" };
-                context.terminal.write(
-                    &[line_break.as_bytes(), prefix.as_bytes(), &line, end.as_bytes()].concat(),
-                )?;
-            }
-            Ok(())
+            copy_log(context, &path, Some(LineBuffer::with_label(prefix))).await
         })
         .await
 }
@@ -121,35 +105,32 @@ async fn is_pod(context: &Context, namespace: &str, name: &str) -> bool {
         && !context.client.get(&pod).await.is_err_and(|failure| matches!(failure.code(), 403 | 404))
 }
 
-/// Copies a log to stdout byte for byte.
-async fn copy_log(context: &Context, path: &str) -> Result<(), Failure> {
+/// Copies a log to stdout: in whole `lines`, or else byte for byte.
+async fn copy_log(
+    context: &Context,
+    path: &str,
+    mut lines: Option<LineBuffer>,
+) -> Result<(), Failure> {
     let mut source = context.client.open_stream(path).await?;
     let mut buffer = vec![0; MAX_LOG_LINE_BYTES];
     loop {
         let count = source.read(&mut buffer).await.map_err(describe_read_error)?;
+        match &mut lines {
+            Some(lines) => {
+                let bytes: &[u8] =
+                    if count > 0 || lines.is_empty() { &buffer[..count] } else { b"\n" };
+                lines.push(bytes).try_for_each(|piece| context.terminal.write(&piece?))?;
+            }
+            None => context.terminal.write(&buffer[..count])?,
+        }
         if count == 0 {
             return Ok(());
         }
-        context.terminal.write(&buffer[..count])?;
     }
 }
 
 fn describe_read_error(error: std::io::Error) -> Failure {
     Failure::Connection(format!("failed to read the log stream: {error}"))
-}
-
-/// Returns the next line without its newline, or `None` at the end of the log. A line longer than
-/// `MAX_LOG_LINE_BYTES` is split.
-async fn read_line(source: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<Option<Vec<u8>>> {
-    let mut line = Vec::new();
-    let count = source.take(MAX_LOG_LINE_BYTES as u64).read_until(b'\n', &mut line).await?;
-    if count == 0 {
-        return Ok(None);
-    }
-    if line.last() == Some(&b'\n') {
-        line.pop();
-    }
-    Ok(Some(line))
 }
 
 /// Builds the log request path, with the options as query parameters (spec/api.md 4.4).
@@ -438,17 +419,6 @@ mod tests {
         ] {
             assert_eq!(format_selector(&selector).as_deref(), expected);
         }
-    }
-
-    #[tokio::test]
-    async fn splits_long_lines_and_reads_unterminated_line() {
-        let text = [vec![b'x'; MAX_LOG_LINE_BYTES + 1], b"\n\nlast".to_vec()].concat();
-        let mut source = futures::io::Cursor::new(text);
-        let mut lengths = Vec::new();
-        while let Ok(Some(line)) = read_line(&mut source).await {
-            lengths.push(line.len());
-        }
-        assert_eq!(lengths, [MAX_LOG_LINE_BYTES, 1, 0, 4]);
     }
 
     #[test]

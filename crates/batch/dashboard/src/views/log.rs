@@ -126,9 +126,7 @@ async fn respond(
         Chunk::Data(_, bytes) => Ok(bytes),
         Chunk::Gap(Gap::Rotated) => Ok(format!("{LOG_GAP}\n").into_bytes()),
         Chunk::Gap(Gap::Lost) => Ok(format!("{LOG_LOSS}\n").into_bytes()),
-        Chunk::Gap(Gap::Truncated | Gap::Unreported | Gap::Dropped) | Chunk::Pause => {
-            Ok(Vec::new())
-        }
+        Chunk::Gap(Gap::Truncated | Gap::Unreported | Gap::Dropped) => Ok(Vec::new()),
         Chunk::Gap(gap) => Err(io::Error::other(format!("the output {}", gap.describe()))),
     });
     let body = Body::from_stream(pieces.try_filter(|bytes| ready(!bytes.is_empty())));

@@ -1,16 +1,19 @@
 //! Assembles one container's output into lines, so that containers never interleave within a line.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    iter::once,
+    mem::take,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use piecework_client::untyped::Failure;
 use piecework_logs::Stream;
-use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
+use tokio::sync::{Mutex, mpsc};
 
-use super::missing::MissingOutput;
-use crate::limits::MAX_LOG_LINE_BYTES;
+use super::{LineBuffer, missing::MissingOutput};
 
 /// A message from the reader of one of a run's Jobs.
 pub enum RunEvent {
@@ -28,8 +31,8 @@ pub enum RunEvent {
 #[derive(Clone)]
 pub(super) struct OutputQueue {
     sender: mpsc::Sender<RunEvent>,
-    /// Held while a line that is too long to buffer is partly written to stdout.
-    stdout_turn: Arc<Mutex<()>>,
+    /// Whether the last line of each stream lacks its newline. A writer holds this while it sends.
+    open_lines: Arc<Mutex<[bool; 2]>>,
     /// For stdout and stderr.
     pub is_terminal: [bool; 2],
     /// Set if there is a single writer and no progress bar, so partial lines are sent at once.
@@ -47,7 +50,7 @@ impl OutputQueue {
     ) -> Self {
         Self {
             sender,
-            stdout_turn: Arc::default(),
+            open_lines: Arc::default(),
             is_terminal,
             is_unbuffered,
             unbuffered_writers: Arc::default(),
@@ -69,11 +72,10 @@ impl OutputQueue {
 /// Writes one container attempt's output. Without a prefix, piped stdout is passed on unchanged.
 pub(super) struct LineWriter {
     queue: OutputQueue,
-    prefix: String,
-    /// The start of each stream's current line.
-    partial_lines: [Vec<u8>; 2],
-    ready: Vec<(Stream, Vec<u8>)>,
-    turn: Option<OwnedMutexGuard<()>>,
+    has_prefix: bool,
+    lines: [LineBuffer; 2],
+    /// Whether this writer has sent a part of each stream's current line.
+    is_mid_line: [bool; 2],
     must_be_counted: bool,
     /// Whether no other writer is active, so that a file or pipe can get the bytes as they are.
     is_alone: bool,
@@ -85,83 +87,120 @@ impl LineWriter {
     pub fn new(queue: OutputQueue, prefix: String, is_alone: bool, is_result: bool) -> Self {
         Self {
             queue,
-            prefix,
-            partial_lines: Default::default(),
-            ready: Vec::new(),
-            turn: None,
+            has_prefix: !prefix.is_empty(),
+            lines: [prefix.clone(), prefix].map(LineBuffer::with_label),
+            is_mid_line: [false; 2],
             must_be_counted: is_result,
             is_alone,
         }
     }
 
     /// Sends the lines that `bytes` completes.
-    pub async fn write(&mut self, stream: Stream, bytes: Vec<u8>) {
+    pub async fn write(&mut self, stream: Stream, bytes: Vec<u8>) -> Result<(), Failure> {
         let is_unbuffered = self.queue.is_unbuffered;
-        if is_unbuffered && stream == Stream::Stdout && std::mem::take(&mut self.must_be_counted) {
+        if is_unbuffered && stream == Stream::Stdout && take(&mut self.must_be_counted) {
             self.queue.unbuffered_writers.fetch_add(1, Ordering::Relaxed);
         }
-        if is_unbuffered
-            || (self.is_alone && self.prefix.is_empty() && !self.queue.is_terminal[stream as usize])
-        {
-            return self.queue.send(RunEvent::Output(stream, bytes)).await;
+        if !bytes.is_empty() && (is_unbuffered || (self.is_alone && self.is_exact(stream))) {
+            return self.send(stream, once(Ok(bytes))).await;
         }
-        // Without a prefix, all whole lines are one piece.
-        let last = memchr::memrchr(b'\n', &bytes).filter(|_| self.prefix.is_empty());
-        let (lines, rest) = bytes.split_at(last.map_or(0, |last| last + 1));
-        let mut start = 0;
-        let ends = memchr::memchr_iter(b'\n', rest).map(|newline| newline + 1).chain([rest.len()]);
-        let pieces = ends.map(|end| &rest[std::mem::replace(&mut start, end)..end]);
-        for piece in [lines].into_iter().chain(pieces.filter(|piece| !piece.is_empty())) {
-            let line = &mut self.partial_lines[stream as usize];
-            let end = piece.strip_suffix(b"\n");
-            line.extend_from_slice(end.unwrap_or(piece));
-            if end.is_some() || line.len() > MAX_LOG_LINE_BYTES {
-                self.release(stream, end.is_some());
-            }
-        }
-        self.flush().await;
-    }
-
-    fn release(&mut self, stream: Stream, ends_line: bool) {
-        let is_exact =
-            stream == Stream::Stdout && self.prefix.is_empty() && !self.queue.is_terminal[0];
-        let last = self.ready.pop_if(|(last, _)| *last == stream);
-        let mut bytes = last.map(|(_, bytes)| bytes).unwrap_or_default();
-        bytes.extend_from_slice(self.prefix.as_bytes());
-        bytes.append(&mut self.partial_lines[stream as usize]);
-        if ends_line || !is_exact {
-            bytes.push(b'\n');
-        }
-        self.ready.push((stream, bytes));
-    }
-
-    async fn flush(&mut self) {
-        for (stream, bytes) in self.ready.drain(..) {
-            let is_stdout = stream == Stream::Stdout;
-            if is_stdout && self.turn.is_none() {
-                self.turn = Some(self.queue.stdout_turn.clone().lock_owned().await);
-            }
-            let ends_turn = is_stdout && bytes.ends_with(b"\n");
-            self.queue.send(RunEvent::Output(stream, bytes)).await;
-            if ends_turn {
-                self.turn = None;
-            }
-        }
-    }
-
-    /// Lets other writers continue, even within a long line of this one.
-    pub fn yield_turn(&mut self) {
-        self.turn = None;
+        let pieces = self.lines[stream as usize].push(&bytes);
+        self.send(stream, pieces).await
     }
 
     /// Sends everything, including a last line that has no newline.
-    pub async fn finish(&mut self) {
+    pub async fn finish(mut self) -> Result<(), Failure> {
         for stream in [Stream::Stdout, Stream::Stderr] {
-            if !self.partial_lines[stream as usize].is_empty() {
-                self.release(stream, false);
+            let may_stay_open = stream == Stream::Stdout && self.is_exact(stream);
+            let line = &mut self.lines[stream as usize];
+            let newline = (!may_stay_open && !line.is_empty()).then(|| Ok(vec![b'\n']));
+            let pieces = line.drain().chain(newline);
+            self.send(stream, pieces).await?;
+        }
+        Ok(())
+    }
+
+    fn is_exact(&self, stream: Stream) -> bool {
+        !self.has_prefix && !self.queue.is_terminal[stream as usize]
+    }
+
+    async fn send(
+        &mut self,
+        stream: Stream,
+        pieces: impl Iterator<Item = Result<Vec<u8>, Failure>>,
+    ) -> Result<(), Failure> {
+        let at = stream as usize;
+        // The results of whole items are joined as by `cat`, because they may be binary.
+        let is_joined = self.is_alone && stream == Stream::Stdout;
+        let mut open_lines = self.queue.open_lines.lock().await;
+        let mut pieces = pieces.peekable();
+        while let Some(mut bytes) = pieces.next().transpose()? {
+            // The progress bar would erase a part of a line.
+            while let Some(more) = pieces.next_if(|_| self.queue.is_terminal[at]) {
+                bytes.extend(more?);
+            }
+            if open_lines[at] && !self.is_mid_line[at] && !is_joined {
+                bytes.insert(0, b'\n');
+            }
+            self.is_mid_line[at] = !bytes.ends_with(b"\n");
+            open_lines[at] = self.is_mid_line[at];
+            self.queue.send(RunEvent::Output(stream, bytes)).await;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::MAX_LOG_LINE_BYTES;
+
+    /// Returns the stdout of writers with these prefixes. A step without text finishes its writer.
+    async fn print(
+        is_unbuffered: bool,
+        is_alone: bool,
+        prefixes: [&str; 2],
+        steps: &[(usize, &str)],
+    ) -> String {
+        let (sender, mut events) = mpsc::channel(100);
+        let queue = OutputQueue::new(sender, [false; 2], is_unbuffered);
+        let mut writers = prefixes
+            .map(|prefix| Some(LineWriter::new(queue.clone(), prefix.into(), is_alone, true)));
+        for &(number, text) in steps {
+            let writer = &mut writers[number];
+            match text {
+                "" => writer.take().unwrap().finish().await.unwrap(),
+                _ => writer.as_mut().unwrap().write(Stream::Stdout, text.into()).await.unwrap(),
             }
         }
-        self.flush().await;
-        self.yield_turn();
+        let mut printed = Vec::new();
+        while let Ok(RunEvent::Output(_, bytes)) = events.try_recv() {
+            printed.extend(bytes);
+        }
+        String::from_utf8(printed).unwrap()
+    }
+
+    #[tokio::test]
+    async fn another_writer_does_not_split_a_long_line() {
+        let half = "x".repeat(MAX_LOG_LINE_BYTES * 2);
+        let steps = [(0, half.as_str()), (1, "b\n"), (0, half.as_str()), (0, "\n")];
+        for [first, second] in [["", ""], ["[1] ", "[2] "]] {
+            let printed = print(false, false, [first, second], &steps).await;
+            assert!(printed == format!("{second}b\n{first}{half}{half}\n"), "{first}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_live_retry_starts_on_a_new_line() {
+        let steps = [(0, "1"), (0, ""), (1, "4"), (1, "2"), (1, "")];
+        assert_eq!(print(true, false, ["", ""], &steps).await, "1\n42");
+        assert_eq!(print(false, false, ["", ""], &steps).await, "1\n42");
+        assert_eq!(print(false, false, ["", "[retry] "], &steps).await, "1\n[retry] 42\n");
+    }
+
+    #[tokio::test]
+    async fn whole_results_keep_their_exact_bytes() {
+        let steps = [(0, "1"), (0, ""), (1, "2"), (1, "")];
+        assert_eq!(print(false, true, ["", ""], &steps).await, "12");
     }
 }

@@ -10,6 +10,7 @@ use piecework_batch_api::{
     items::{ItemChanges, ItemOutcome, ItemRow, Parameters},
 };
 use piecework_client::untyped::{ApiClient, Failure};
+use piecework_explain::text::neutralize;
 use tokio::{
     sync::{SetOnce, mpsc},
     task::JoinSet,
@@ -179,7 +180,7 @@ impl RunSink {
 
 /// Returns an item's input, or else its index.
 fn describe_item(attempt: &Attempt, parameters: &Parameters) -> Option<String> {
-    let input = attempt.input.as_deref().map(|input| parameters.describe(input));
+    let input = attempt.input.as_deref().map(|input| neutralize(&parameters.describe(input)));
     input.or(attempt.index.map(|index| index.to_string()))
 }
 
@@ -195,14 +196,11 @@ impl OutputSink for RunSink {
         let is_result = attempt.container_role == ContainerRole::Main;
         let mut lines = LineWriter::new(self.queue.clone(), prefix, self.is_whole, is_result);
         while let Some(chunk) = output.next().await {
-            match chunk {
-                Chunk::Data(stream, bytes) => lines.write(stream, bytes).await,
-                Chunk::Pause => lines.yield_turn(),
-                Chunk::Gap(_) => {}
+            if let Chunk::Data(stream, bytes) = chunk {
+                lines.write(stream, bytes).await?;
             }
         }
-        lines.finish().await;
-        Ok(())
+        lines.finish().await
     }
 
     async fn observe(&self, changes: &ItemChanges) {
@@ -220,5 +218,16 @@ impl OutputSink for RunSink {
             let label = if attempt.input.is_some() { "" } else { "index " };
             self.queue.send(RunEvent::Stopped(format!("{label}{item}"))).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_has_no_control_characters() {
+        let attempt = Attempt { input: Some("\x1b[2Jx\r".into()), ..Attempt::default() };
+        assert_eq!(describe_item(&attempt, &Parameters::default()).unwrap(), r"\u{1b}[2Jx\r");
     }
 }

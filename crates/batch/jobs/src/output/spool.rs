@@ -119,7 +119,7 @@ impl Spool {
     }
 }
 
-fn create_file() -> io::Result<File> {
+pub(super) fn create_file() -> io::Result<File> {
     let mut file = Err(io::Error::from(io::ErrorKind::NotFound));
     for directory in list_spool_directories() {
         file = file.or_else(|_| tempfile::tempfile_in(directory));

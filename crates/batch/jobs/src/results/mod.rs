@@ -258,7 +258,6 @@ impl ResultReader {
             match chunk {
                 Chunk::Data(stream, bytes) => write(stream, &bytes)?,
                 Chunk::Gap(gap) => first_gap = first_gap.or(Some(gap)),
-                Chunk::Pause => {}
             }
         }
         if let Some(gap) = first_gap {

@@ -26,8 +26,6 @@ pub enum Chunk {
     /// Bytes that can start and end anywhere in a line.
     Data(Stream, Vec<u8>),
     Gap(Gap),
-    /// Nothing more may come for a long time, even within a line.
-    Pause,
 }
 
 /// Why output is missing or wrong.

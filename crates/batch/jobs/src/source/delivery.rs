@@ -166,7 +166,7 @@ impl Delivery {
                 self.phase = Phase::AwaitingRow;
             }
         }
-        Some(Chunk::Pause)
+        None
     }
 
     fn accept_row(&mut self, entry: Option<AttemptEntry>) {

@@ -1,35 +1,31 @@
 //! Treats an attempt's output as one sequence of lines, as `kubectl logs` does.
 
-use std::{future::ready, mem::take};
+use std::future::ready;
 
 use futures::{StreamExt, stream};
 use piecework_logs::Stream;
 
 use super::chunk::{Chunk, Gap, Output};
-use crate::limits::MAX_LOG_LINE_BYTES;
+use crate::output::LineBuffer;
 
 /// Moves stderr to stdout. A line waits for its end, so that the other stream does not split it,
-/// unless it is very long or the attempt `is_followed`.
+/// unless the attempt `is_followed`.
 pub(super) fn merge_streams(output: Output, is_followed: bool) -> Output {
-    let mut pending: [Vec<u8>; 2] = Default::default();
-    let merge = move |chunk: Option<Chunk>| {
-        let (lines, marker) = match chunk {
-            Some(Chunk::Data(stream, bytes)) => {
-                let lines = &mut pending[stream as usize];
-                lines.extend(bytes);
-                let end = match memchr::memrchr(b'\n', lines) {
-                    _ if is_followed => lines.len(),
-                    Some(newline) => newline + 1,
-                    None if lines.len() > MAX_LOG_LINE_BYTES => lines.len(),
-                    None => 0,
-                };
-                let rest = lines.split_off(end);
-                (std::mem::replace(lines, rest), None)
-            }
-            marker => (take(&mut pending).concat(), marker),
-        };
-        let data = (!lines.is_empty()).then_some(Chunk::Data(Stream::Stdout, lines));
-        stream::iter(data.into_iter().chain(marker))
+    let mut pending: [LineBuffer; 2] = Default::default();
+    let to_chunk = |piece: Result<Vec<u8>, _>| {
+        piece.map_or(Chunk::Gap(Gap::Unreadable), |bytes| Chunk::Data(Stream::Stdout, bytes))
+    };
+    let merge = move |chunk: Option<Chunk>| match chunk {
+        Some(Chunk::Data(_, bytes)) if is_followed => {
+            stream::iter((!bytes.is_empty()).then_some(Chunk::Data(Stream::Stdout, bytes))).boxed()
+        }
+        Some(Chunk::Data(stream, bytes)) => {
+            stream::iter(pending[stream as usize].push(&bytes).map(to_chunk)).boxed()
+        }
+        marker => {
+            let pieces = pending[0].drain().chain(pending[1].drain());
+            stream::iter(pieces.map(to_chunk).chain(marker)).boxed()
+        }
     };
     output.map(Some).chain(stream::once(ready(None))).flat_map(merge).boxed()
 }
@@ -86,6 +82,15 @@ mod tests {
             let text = merge_streams(stream::iter(chunks).boxed(), is_followed);
             assert_eq!(concatenate(text).await, expected);
         }
+    }
+
+    #[tokio::test]
+    async fn the_other_stream_does_not_split_a_long_line() {
+        let long = "a".repeat(200_000);
+        let pieces = [(Stream::Stdout, &*long), (Stream::Stderr, "E\n"), (Stream::Stdout, "b\n")];
+        let chunks = pieces.map(|(stream, text)| Chunk::Data(stream, text.into()));
+        let text = merge_streams(stream::iter(chunks).boxed(), false);
+        assert!(concatenate(text).await == format!("E\n{long}b\n"));
     }
 
     #[tokio::test]

@@ -10,8 +10,7 @@ use piecework_batch_api::{history::Attempt, items::Parameters};
 use piecework_client::untyped::{Failure, format_warning};
 use piecework_explain::text::neutralize;
 use piecework_jobs::{
-    limits::MAX_LOG_LINE_BYTES,
-    output::reader::OutputSink,
+    output::{LineBuffer, reader::OutputSink},
     source::{Chunk, Output},
 };
 use piecework_logs::Stream;
@@ -39,6 +38,8 @@ pub struct Printer {
     started: AtomicU64,
     has_output: AtomicBool,
     last_line: Mutex<LastLine>,
+    /// The number of the writer whose line on stderr lacks its newline.
+    open_error_line: Mutex<Option<u64>>,
 }
 
 #[derive(Default)]
@@ -68,6 +69,7 @@ impl Printer {
             started: AtomicU64::default(),
             has_output: AtomicBool::default(),
             last_line: Mutex::default(),
+            open_error_line: Mutex::default(),
         }
     }
 
@@ -97,6 +99,7 @@ impl Printer {
             printer: self,
             label: format_label(self.style, attempt, parameters),
             number,
+            lines: LineBuffer::default(),
             pending: Vec::new(),
             remaining_bytes: self.limit_bytes.unwrap_or(usize::MAX),
         })
@@ -139,7 +142,15 @@ impl OutputSink for Printer {
                 self.has_output.store(true, Relaxed);
             }
             match chunk {
-                Chunk::Data(Stream::Stderr, text) => self.terminal.write_stderr(&text),
+                Chunk::Data(_, text) if text.is_empty() => {}
+                Chunk::Data(Stream::Stderr, text) => {
+                    let own = (!text.ends_with(b"\n")).then_some(writer.number);
+                    let last = std::mem::replace(&mut *self.open_error_line.lock(), own);
+                    if last.is_some_and(|number| number != writer.number) {
+                        self.terminal.write_stderr(b"\n");
+                    }
+                    self.terminal.write_stderr(&text);
+                }
                 Chunk::Data(Stream::Stdout, text) => writer.write(&text)?,
                 // This marks a place in the log, so unlike other warnings it may repeat.
                 Chunk::Gap(gap) => {
@@ -148,7 +159,6 @@ impl OutputSink for Printer {
                         format_warning(format!("the output of {subject} {}\n", gap.describe()));
                     self.terminal.write_stderr(line.as_bytes());
                 }
-                Chunk::Pause => {}
             }
         }
         writer.finish()
@@ -160,7 +170,8 @@ struct AttemptWriter<'a> {
     printer: &'a Printer,
     label: Option<String>,
     number: u64,
-    /// The start of an unfinished line.
+    lines: LineBuffer,
+    /// The start of a character, which JSON cannot encode alone.
     pending: Vec<u8>,
     remaining_bytes: usize,
 }
@@ -168,37 +179,45 @@ struct AttemptWriter<'a> {
 impl AttemptWriter<'_> {
     /// Prints the lines that `text` completes.
     fn write(&mut self, text: &[u8]) -> Result<(), Failure> {
-        self.pending.extend_from_slice(text);
-        let length = match self.pending.iter().rposition(|byte| *byte == b'\n') {
-            Some(newline) => newline + 1,
-            None if self.pending.len() < MAX_LOG_LINE_BYTES => return Ok(()),
-            // Hold back an incomplete character.
-            None => {
-                let last = self.pending.utf8_chunks().last();
-                self.pending.len() - last.map_or(0, |chunk| chunk.invalid().len())
-            }
-        };
-        self.print_pending(length)
+        let pieces = self.lines.push(text);
+        self.print(pieces)
     }
 
     /// Prints an unfinished last line.
     fn finish(mut self) -> Result<(), Failure> {
-        self.print_pending(self.pending.len())?;
-        if self.printer.style == Style::Json {
-            self.printer.terminal.write(b"\"}")?;
+        let pieces = self.lines.drain();
+        self.print(pieces)?;
+        let printer = self.printer;
+        self.print_pending(self.pending.len(), &mut printer.last_line.lock())?;
+        if printer.style == Style::Json {
+            printer.terminal.write(b"\"}")?;
         }
         Ok(())
     }
 
-    fn print_pending(&mut self, length: usize) -> Result<(), Failure> {
-        // The lock keeps another attempt from writing between a label and its line.
-        let mut last_line = self.printer.last_line.lock();
+    fn print(
+        &mut self,
+        pieces: impl Iterator<Item = Result<Vec<u8>, Failure>>,
+    ) -> Result<(), Failure> {
+        let printer = self.printer;
+        // The lock keeps another attempt from writing within a line.
+        let mut last_line = printer.last_line.lock();
+        for piece in pieces {
+            self.pending.extend(piece?);
+            let chunks = (printer.style == Style::Json).then(|| self.pending.utf8_chunks());
+            let incomplete = chunks.and_then(Iterator::last).map_or(0, |last| last.invalid().len());
+            self.print_pending(self.pending.len() - incomplete, &mut last_line)?;
+        }
+        Ok(())
+    }
+
+    fn print_pending(&mut self, length: usize, last_line: &mut LastLine) -> Result<(), Failure> {
         let mut text = Vec::with_capacity(length);
         for line in self.pending[..length].split_inclusive(|byte| *byte == b'\n') {
             if self.remaining_bytes > 0 {
                 let line = &line[..line.len().min(self.remaining_bytes)];
                 self.remaining_bytes -= line.len();
-                self.append_line(&mut text, line, &mut last_line);
+                self.append_line(&mut text, line, last_line);
             }
         }
         self.pending.drain(..length);

@@ -27,7 +27,6 @@ async fn collect(output: Output) -> (String, Vec<Gap>) {
         match chunk {
             Chunk::Data(_, bytes) => text.extend(bytes),
             Chunk::Gap(gap) => gaps.push(gap),
-            Chunk::Pause => {}
         }
     }
     (String::from_utf8(text).unwrap(), gaps)
@@ -116,8 +115,7 @@ async fn followed_output_has_each_byte_once_and_starts_before_the_attempt_ends()
         cluster.world.lock().faults.extend([fault; 2]);
         let attempt = source.list_running().await.unwrap().remove(0);
         let mut output = source.follow_output(attempt, ReadOptions::default());
-        let mut data = output.by_ref().filter(|chunk| std::future::ready(*chunk != Chunk::Pause));
-        assert!(matches!(data.next().await, Some(Chunk::Data(_, bytes)) if bytes == b"a"));
+        assert!(matches!(output.next().await, Some(Chunk::Data(_, bytes)) if bytes == b"a"));
         let work = async {
             sleep(Duration::from_secs(100)).await;
             cluster.write(pod, "cd");
@@ -233,8 +231,7 @@ async fn live_output_continues_after_a_kubelet_has_ended_the_stream() {
     cluster.world.lock().faults.push_back(Fault::End);
     let attempt = source.list_running().await.unwrap().remove(0);
     let output = source.follow_output(attempt, ReadOptions::default());
-    let data = output.filter(|chunk| std::future::ready(*chunk != Chunk::Pause));
-    assert_eq!(collect(data.take(2).boxed()).await, ("ab".into(), vec![]));
+    assert_eq!(collect(output.take(2).boxed()).await, ("ab".into(), vec![]));
 }
 
 #[tokio::test(start_paused = true)]
