@@ -57,7 +57,9 @@ impl LeftBehind {
                 let has_work = !personal::idle::is_idle(&connection.client).await;
                 Ok(has_work.then_some(Self { schedules, option }))
             }
-            stopped => Ok(stopped.may_have_work().then_some(Self { schedules: Vec::new(), option })),
+            stopped => {
+                Ok(stopped.may_have_work().then_some(Self { schedules: Vec::new(), option }))
+            }
         }
     }
 

@@ -7,8 +7,8 @@ use piecework_client::{
     untyped::{ApiClient, Failure},
 };
 use piecework_dashboard::{Gateway, Mode};
-use piecework_jobs::{scheduled_runs::resolve_to_job, sweep::Sweep};
 use piecework_jobs::caller::Caller;
+use piecework_jobs::{scheduled_runs::resolve_to_job, sweep::Sweep};
 use piecework_manifests::error::RunError;
 
 use crate::{

@@ -461,10 +461,10 @@ async fn terminate(record: &ServerRecord) -> io::Result<()> {
 }
 
 /// Keeps other commands from starting or stopping the server until the file is closed.
-pub async fn lock_control(data_dir: &Path) -> anyhow::Result<File> {
+pub async fn lock_control(data_dir: &Path) -> anyhow::Result<(File, piecework_fs::pause::Guard)> {
     let path = data_dir.join(CONTROL_LOCK);
     let describe = || format!("cannot lock {}", path.display());
     let file = open_for_append(&path).with_context(describe)?;
     wait_for_lock(|| file.try_lock()).await.with_context(describe)?;
-    Ok(file)
+    Ok((file, piecework_fs::pause::defer()))
 }

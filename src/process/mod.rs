@@ -187,6 +187,7 @@ impl Process {
                 // Unlike an ignored signal, a handler is not inherited by a user's command.
                 let handler =
                     runtime.block_on(async { signal(SignalKind::from_raw(SIGXFSZ as i32)) });
+                runtime.spawn(signals::handle_pauses());
                 let code = runtime.block_on(command).unwrap_or_else(|mut error| {
                     if handler.is_ok_and(|signal| runtime.block_on(has_exceeded_file_size(signal)))
                     {

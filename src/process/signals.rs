@@ -29,7 +29,12 @@ use tokio::{
 /// one.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
+/// How long Ctrl-Z waits for this process to release the locks that it shares with others.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
+
 static HAS_RECEIVED_SIGINT: AtomicBool = AtomicBool::new(false);
+/// Set once [`forward_to_containers`] handles Ctrl-Z.
+static FORWARDS_PAUSE: AtomicBool = AtomicBool::new(false);
 
 /// Returns a stream of SIGINT, SIGTERM and SIGHUP.
 ///
@@ -67,6 +72,27 @@ pub fn repeat_terminal_interrupt() {
     }
 }
 
+/// Makes Ctrl-Z wait until this process holds no lock that other work needs.
+pub(super) async fn handle_pauses() -> std::io::Result<()> {
+    // The kernel discards Ctrl-Z for the group of a session's leader, which no shell would continue.
+    if is_ignored(Signal::SIGTSTP) || getsid(None) == Ok(nix::unistd::getpgrp()) {
+        return Ok(());
+    }
+    let mut requests = signal(SignalKind::from_raw(Signal::SIGTSTP as i32))?;
+    while requests.recv().await.is_some() {
+        if !FORWARDS_PAUSE.load(Ordering::Relaxed) {
+            pause().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Stops this process, and returns when it is continued.
+async fn pause() -> std::io::Result<()> {
+    let stop = || piecework_fs::pause::when_unguarded(PAUSE_TIMEOUT, || raise(Signal::SIGSTOP));
+    Ok(tokio::task::spawn_blocking(stop).await??)
+}
+
 /// Passes Ctrl-Z, SIGUSR1 and SIGUSR2 on to all containers of a temporary server.
 pub async fn forward_to_containers(runtime: &dyn Runtime) -> std::io::Result<()> {
     let mut streams = Vec::new();
@@ -78,6 +104,7 @@ pub async fn forward_to_containers(runtime: &dyn Runtime) -> std::io::Result<()>
         streams
             .push(stream::poll_fn(move |context| receiver.poll_recv(context).map(|_| Some(kind))));
     }
+    FORWARDS_PAUSE.store(true, Ordering::Relaxed);
     let send = async |kind: Signal| {
         for sandbox in runtime.list().await.unwrap_or_default() {
             for id in sandbox.containers.keys() {
@@ -89,7 +116,7 @@ pub async fn forward_to_containers(runtime: &dyn Runtime) -> std::io::Result<()>
     while let Some(kind) = received.next().await {
         send(kind).await;
         if kind == Signal::SIGTSTP {
-            raise(Signal::SIGSTOP)?;
+            pause().await?;
             send(Signal::SIGCONT).await;
         }
     }

@@ -69,7 +69,10 @@ use crate::{
         live_run::{self, RunInfo},
         reserve, sweep_lock,
     },
-    personal::{launch::{self, Purpose}, locate_warning_file, survival},
+    personal::{
+        launch::{self, Purpose},
+        locate_warning_file, survival,
+    },
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
 

@@ -21,13 +21,13 @@ use nix::{
 };
 use piecework_agent::JournalReader;
 use piecework_batch_api::{
-    variables::UNREADABLE_INPUT_VARIABLE,
     files::WORK_DIRECTORY,
     items::{COMPLETION_INDEX_VARIABLE, Placeholder, raw_bytes},
     transfer::{
         DIRECTORY, INTERRUPTED_EXIT_CODE, POD_VARIABLES, REFERENCE_PREFIX, RUN_COMMAND,
         TRANSFER_VARIABLE, Transfer, format_reference,
     },
+    variables::UNREADABLE_INPUT_VARIABLE,
 };
 use piecework_runner::{
     exit::{ExitCause, ItemExit},

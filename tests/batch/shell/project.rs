@@ -37,7 +37,8 @@ fn what_an_item_writes_is_kept() {
     let shell = Shell::with_busybox(Account::Root);
     let script = include_str!("project/what_an_item_writes_is_kept.bash");
     for (name, mode) in [("host", "--host"), ("image", "--image busybox")] {
-        shell.check(&format!("mkdir -p {name}/project; cd {name}/project; MODE='{mode}'\n{script}"));
+        shell
+            .check(&format!("mkdir -p {name}/project; cd {name}/project; MODE='{mode}'\n{script}"));
     }
 }
 

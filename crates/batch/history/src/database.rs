@@ -88,8 +88,26 @@ impl Database {
         self.run(&mut writer, operation)
     }
 
-    /// Runs `operation`, and again after replacing a damaged database.
+    /// Runs `operation`, which Ctrl-Z does not interrupt, because other processes wait for its locks.
     fn run<T>(
+        &self,
+        slot: &mut Option<Connection>,
+        operation: impl Fn(&Connection) -> Result<T>,
+    ) -> Result<T> {
+        let _unpaused = piecework_fs::pause::defer();
+        let result = self.run_or_repair(slot, operation);
+        if let Err(Error::Unavailable(_)) = result
+            && let Some(pid) = self.directory.as_deref().and_then(directory::find_stopped_holder)
+        {
+            return Err(Error::Unavailable(format!(
+                "the stopped process {pid} keeps it locked; continue it with `fg` or `kill -CONT {pid}`"
+            )));
+        }
+        result
+    }
+
+    /// Runs `operation`, and again after replacing a damaged database.
+    fn run_or_repair<T>(
         &self,
         slot: &mut Option<Connection>,
         operation: impl Fn(&Connection) -> Result<T>,

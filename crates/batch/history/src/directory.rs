@@ -20,11 +20,13 @@
 use std::{
     fs::{self, File},
     io::{self, ErrorKind},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use jiff::Timestamp;
-use piecework_fs::private::make_directory;
+use piecework_fs::{pause, private::make_directory};
+use procfs::{LockKind, process::Process};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::{
@@ -40,14 +42,28 @@ const REPLACED: &str = "replaced";
 pub(crate) const SHARED: &str = "shared";
 
 /// Creates and locks the archive directory. Dropping the result unlocks it.
-pub(crate) fn lock(root: &Path) -> io::Result<File> {
+pub(crate) fn lock(root: &Path) -> io::Result<(File, pause::Guard)> {
+    let guard = pause::defer();
     let locked = make_directory(root).and_then(|()| {
         let file = lock::open(&root.join(LOCK), Mode::Exclusive)?;
         owner::claim(root, piecework_fs::has_global_locks(&file)?)?;
-        Ok(file)
+        Ok((file, guard))
     });
     locked.map_err(|error| {
         io::Error::new(error.kind(), format!("cannot use {}: {error}", root.display()))
+    })
+}
+
+/// Returns the PID of a stopped process that keeps others out of the archive.
+pub(crate) fn find_stopped_holder(root: &Path) -> Option<i32> {
+    let current = Generation { root: root.to_owned(), number: list_generations(root).ok()?.pop()? };
+    let files = [root.join(LOCK), current.database(), current.path().join("archive.db-shm")];
+    let inodes = files.map(|path| fs::metadata(path).ok().map(|file| file.ino()));
+    let locks = procfs::locks().ok()?.into_iter();
+    let held = locks
+        .filter(|lock| matches!(lock.kind, LockKind::Write) && inodes.contains(&Some(lock.inode)));
+    held.filter_map(|lock| lock.pid).find(|pid| {
+        Process::new(*pid).and_then(|process| process.stat()).is_ok_and(|stat| stat.state == 'T')
     })
 }
 

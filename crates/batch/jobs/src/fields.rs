@@ -15,7 +15,8 @@ use piecework_codec::Codec;
 use serde_json::{Value, json};
 
 use crate::access::{
-    find_annotation, job_spec, main_container, main_container_mut, pod_spec, remove_annotations, set_variable,
+    find_annotation, job_spec, main_container, main_container_mut, pod_spec, remove_annotations,
+    set_variable,
 };
 
 /// The Node label by which `--here` selects its node.

@@ -6,8 +6,8 @@ use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
 use piecework_explain::{Blocker, Cause};
 use piecework_jobs::{
-    caller::Caller,
     build::spec::{CommandSpec, ExecutionSpec},
+    caller::Caller,
     rerun::RerunSpec,
     submit::{inputs, request::SubmitRequest},
     sweep::ItemSelection,

@@ -84,7 +84,9 @@ pub async fn prepare(
         ));
         let mut typed: Job = decode(&job)?;
         // Otherwise the command and variables are those of the earlier Job.
-        let has_new_paths = options.is_some() || !spec.changes.execution.env.is_empty() || passed_variables::list_names(&typed).next().is_some();
+        let has_new_paths = options.is_some()
+            || !spec.changes.execution.env.is_empty()
+            || passed_variables::list_names(&typed).next().is_some();
         if caller.is_some_and(|caller| runs_as(&typed, caller) || has_new_paths) {
             reuse(client, &mut typed, &request.namespace, &inputs, caller).await?;
             write_job(&mut job, &typed)?;

@@ -33,7 +33,11 @@ pub struct Selection {
 /// # Errors
 ///
 /// Fails if an ordering annotation is invalid, or if a pattern of `filter` matches nothing.
-pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter, is_lasting: bool) -> Result<Selection, Failure> {
+pub fn select(
+    mut documents: Vec<Document>,
+    filter: &ObjectFilter,
+    is_lasting: bool,
+) -> Result<Selection, Failure> {
     let mut notes = filter.apply(&mut documents)?;
     let orders = annotations::parse_all(&documents)?;
     let mut alternatives = Vec::new();
@@ -53,8 +57,8 @@ pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter, is_lasting: b
         }
     }
     let jobs = || selected.iter().filter(|(document, _)| is_built_in(&document.object, "Job"));
-    let keeps_schedules =
-        filter.only.is_empty() && (is_lasting || jobs().any(|(_, order)| order.rank.phase == Phase::Install));
+    let keeps_schedules = filter.only.is_empty()
+        && (is_lasting || jobs().any(|(_, order)| order.rank.phase == Phase::Install));
     let job_names = Vec::from_iter(jobs().map(|(job, _)| job.name().to_owned()));
     let is_ordered = selected
         .iter()

@@ -330,7 +330,9 @@ impl<'a> Submission<'a> {
         {
             object["spec"]["suspend"] = true.into();
             remark = " and suspended: a temporary server runs no schedules".into();
-        } else if let ("CronJob", Some(name)) = (document.kind(), object["metadata"]["name"].as_str()) {
+        } else if let ("CronJob", Some(name)) =
+            (document.kind(), object["metadata"]["name"].as_str())
+        {
             remark = format!("; to run it now: {}", suggest(client, namespace, &["trigger", name]));
         }
         let (resource, outcome, stored) = if object["metadata"]["name"].is_string() {
@@ -386,7 +388,8 @@ impl<'a> Submission<'a> {
             // A manifest must not be able to ask for the caller's variables.
             if !self.is_manifest {
                 let caller = self.request.caller.as_ref();
-                inputs::create_passed_variables(client, &mut typed, caller, &mut self.inputs).await?;
+                inputs::create_passed_variables(client, &mut typed, caller, &mut self.inputs)
+                    .await?;
             }
             if let Some(transfer) = &self.transfer {
                 transfer.apply(client, &mut typed, &mut self.inputs, reporter).await?;

@@ -293,7 +293,11 @@ impl Workload {
         let companion_files = CompanionFiles::new(sources, documents.iter().map(|d| &d.object));
         report(variables::fill(&mut documents, &options.variables)?);
         let Selection { mut documents, cron_jobs, alternatives, notes, skipped_hooks } =
-            selection::select(documents, &options.filter.fill(&options.variables), options.is_lasting)?;
+            selection::select(
+                documents,
+                &options.filter.fill(&options.variables),
+                options.is_lasting,
+            )?;
         report(notes);
         if options.no_devices {
             report(devices::drop_all(&mut documents));
@@ -443,7 +447,10 @@ impl Workload {
                     warn("this command reads standard input; type it and press Ctrl-D")
                 }
                 (StdinKind::Data, false)
-                    if is_new && is_direct && fields::is_single_command(job) && !fields::has_retries(job) =>
+                    if is_new
+                        && is_direct
+                        && fields::is_single_command(job)
+                        && !fields::has_retries(job) =>
                 {
                     fields::open_stdin(job, false)
                 }

@@ -214,7 +214,8 @@ fn select_all(
         })
     })?;
     // These have no contents of their own that could be lost.
-    let is_empty = |reason: &SkipReason| matches!(reason, SkipReason::Special | SkipReason::Link(_));
+    let is_empty =
+        |reason: &SkipReason| matches!(reason, SkipReason::Special | SkipReason::Link(_));
     selection.skipped.retain(|skipped| !is_empty(&skipped.reason));
     Ok(Matches { selection, unmatched: Vec::new() })
 }

@@ -1,7 +1,10 @@
 //! The variables of a command. A caller's own travel in Secrets, so that neither the Job nor its
 //! record holds their values.
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::{Container, EnvVar}};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Container, EnvVar},
+};
 
 use crate::{extensions::Notice, host_process::CALLER_VARIABLE};
 

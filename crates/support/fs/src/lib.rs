@@ -7,6 +7,7 @@
 //! - [`walk_tree`] lists a deep tree without running out of descriptors.
 //! - [`pack_tree`] saves a tree that is in use.
 //! - [`is_data_directory`] tells piecework's directories from the user's.
+//! - [`pause`] keeps a process from being stopped with a lock that others need.
 //!
 //! # Examples
 //!
@@ -31,6 +32,7 @@ mod btrfs;
 mod data_directory;
 mod network;
 mod pack;
+pub mod pause;
 pub mod private;
 mod remove;
 mod walk;

@@ -67,7 +67,11 @@ use piecework_logs::Stream as OutputStream;
 use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
 use tokio::time::{sleep, timeout};
 
-use super::{RunRequest, files::{self, RunFiles}, progress::Progress};
+use super::{
+    RunRequest,
+    files::{self, RunFiles},
+    progress::Progress,
+};
 use crate::{
     Context,
     commands::why::read_job,

@@ -135,10 +135,19 @@ pub async fn load_workload(
     options: CommandOptions,
     caller: Caller,
 ) -> Result<Workload, RunError> {
-    let ManifestSources { files, recursive, variables, only, skip, no_devices, command_line, is_lasting } =
-        sources;
+    let ManifestSources {
+        files,
+        recursive,
+        variables,
+        only,
+        skip,
+        no_devices,
+        command_line,
+        is_lasting,
+    } = sources;
     let filter = ObjectFilter { only, skip };
-    let reading = ReadOptions { recursive, variables, filter, no_devices, is_lasting, command_line };
+    let reading =
+        ReadOptions { recursive, variables, filter, no_devices, is_lasting, command_line };
     let workload =
         read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
             (Some(word), true) if is_program_name(word) => Err(Failure::usage(format!(

@@ -57,7 +57,8 @@ pub(super) async fn rerun(
     let changes = parse_limits(&cpus, &memory, &timeout)?;
     let caller = gateway.caller.as_deref().cloned();
     perform(gateway, async move |client| {
-        Ok(detached::submit_rerun(client, &namespace, &reference, failed_only, changes, caller).await?)
+        Ok(detached::submit_rerun(client, &namespace, &reference, failed_only, changes, caller)
+            .await?)
     })
     .await
 }

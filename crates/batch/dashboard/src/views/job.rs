@@ -152,7 +152,8 @@ async fn get_job(
     actions.retain(|action| !(diagnosis.is_held_by_kueue && matches!(action, JobAction::Resume)));
     let mut rerun_command = None;
     if can_rerun(&row)
-        && (gateway.mode != Mode::Server || rerun_offer::needs_terminal(&snapshot, gateway.caller.as_deref()))
+        && (gateway.mode != Mode::Server
+            || rerun_offer::needs_terminal(&snapshot, gateway.caller.as_deref()))
     {
         actions.retain(|action| !matches!(action, JobAction::Rerun));
         rerun_command = Some(rerun_offer::format_command(&client, &snapshot, &row).await);

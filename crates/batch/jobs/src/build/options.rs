@@ -186,10 +186,12 @@ impl CommandSpec {
         let mut fields = self.list_non_default();
         fields.retain(|name, _| !["command", "isQueued", "env", "passedEnv"].contains(&&**name));
         let to_flag = |name: String| {
-            let words = name.chars().flat_map(|c| c.is_uppercase().then_some('-').into_iter().chain([c]));
+            let words =
+                name.chars().flat_map(|c| c.is_uppercase().then_some('-').into_iter().chain([c]));
             format!("--{}", String::from_iter(words).to_lowercase())
         };
-        let mut flags = Map::from_iter(fields.into_iter().map(|(name, value)| (to_flag(name), value)));
+        let mut flags =
+            Map::from_iter(fields.into_iter().map(|(name, value)| (to_flag(name), value)));
         for (name, value) in &self.execution.env {
             flags.insert(format!("--env {name}"), value.as_str().into());
         }

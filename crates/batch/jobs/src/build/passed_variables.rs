@@ -39,7 +39,8 @@ pub(crate) fn read<'a>(
     job: &'a Job,
     caller: Option<&'a Caller>,
 ) -> impl Iterator<Item = (&'a str, &'a OsStr)> {
-    list_names(job).filter_map(move |name| Some((name, &**caller?.variables.get(OsStr::new(name))?)))
+    list_names(job)
+        .filter_map(move |name| Some((name, &**caller?.variables.get(OsStr::new(name))?)))
 }
 
 /// Returns the `data` of the Secret.
@@ -48,7 +49,8 @@ pub(crate) fn read<'a>(
 ///
 /// Fails if a variable is not set, or if there is no caller because the Job is another user's.
 pub(crate) fn encode(job: &Job, caller: Option<&Caller>) -> Result<SecretData, Failure> {
-    let encode_one = |name: &str| match caller.map(|caller| caller.variables.get(OsStr::new(name))) {
+    let encode_one = |name: &str| match caller.map(|caller| caller.variables.get(OsStr::new(name)))
+    {
         Some(Some(value)) => {
             Ok((format!("{PASSED_KEY_PREFIX}{name}"), ByteString(value.as_bytes().into())))
         }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use piecework_batch_api::{extensions::WEBHOOK_SECRET_ANNOTATION, host_process::CALLER_VARIABLE, variables::PASSED_KEY_PREFIX};
+use piecework_batch_api::{
+    extensions::WEBHOOK_SECRET_ANNOTATION, host_process::CALLER_VARIABLE,
+    variables::PASSED_KEY_PREFIX,
+};
 use serde_json::Value;
 
 /// The field that holds a reference, the field of its name, and the kind that it refers to.

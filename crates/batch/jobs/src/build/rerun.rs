@@ -45,8 +45,8 @@ use crate::{
     },
     caller::Caller,
     fields::{
-        has_terminal, is_command_job, is_single_command, make_stdin_unreadable, open_stdin, reads_stdin, uses_host,
-        uses_work_directory,
+        has_terminal, is_command_job, is_single_command, make_stdin_unreadable, open_stdin,
+        reads_stdin, uses_host, uses_work_directory,
     },
     sweep::ItemList,
 };

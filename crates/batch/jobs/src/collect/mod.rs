@@ -67,7 +67,8 @@ pub fn collects_files(job: &Job) -> bool {
 
 /// Returns whether a successful item of `job` has stored files, or else may have.
 pub async fn has_stored_files(client: &ApiClient, job: &Job) -> bool {
-    let record = identify_record(&job.namespace().unwrap_or_default(), ownership::uid(&job.metadata));
+    let record =
+        identify_record(&job.namespace().unwrap_or_default(), ownership::uid(&job.metadata));
     let checking = async {
         let Some(history) = HistoryClient::discover(client).await? else { return Ok(false) };
         Ok::<_, Failure>(!history.summarize_items(&record, true).await?.collected.is_empty())

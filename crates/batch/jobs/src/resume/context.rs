@@ -11,7 +11,9 @@ use std::{
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_batch_api::{
-    extensions::JobExtensions, files::UPLOAD_DIRECTORY_ANNOTATION, items::Parameters,
+    extensions::JobExtensions,
+    files::UPLOAD_DIRECTORY_ANNOTATION,
+    items::Parameters,
     sweep::{DEPENDS_ON_ANNOTATION, DIRECTORY_ANNOTATION},
 };
 use piecework_client::untyped::{ApiClient, Failure};

@@ -20,7 +20,10 @@ use super::{
 use crate::{
     access::{find_annotation, job_spec},
     authorship::find_other_user,
-    build::{schedule::{find_command_line, read_template}, spec::CommandSpec},
+    build::{
+        schedule::{find_command_line, read_template},
+        spec::CommandSpec,
+    },
     fields::{MANAGED_BY_LABEL, MANAGER, encode},
     requests::{decode, get_cron_job, list_typed},
     suggestion::suggest,
@@ -94,7 +97,9 @@ fn describe_changes(earlier: &Job, job: &Job) -> Vec<String> {
     let [old, new] = [earlier, job].map(|job| CommandSpec::from_job(job).unwrap_or_default());
     let mut changes = old.describe_replacement(&new);
     let [before, now] = [earlier, job].map(|job| job_spec(job).completions.unwrap_or(1));
-    changes.extend((before != now).then(|| format!("changes the number of items from {before} to {now}")));
+    changes.extend(
+        (before != now).then(|| format!("changes the number of items from {before} to {now}")),
+    );
     changes
 }
 

@@ -132,8 +132,9 @@ impl<'a> TransferSettings<'a> {
         created: &mut Vec<CreatedInput>,
         reporter: &dyn Reporter,
     ) -> Result<(), Failure> {
-        let patterns = (find_annotation(job, COLLECT_ANNOTATION).map(parse_patterns).transpose())
-            .map_err(|problem| Failure::usage(format!("{COLLECT_ANNOTATION} {problem}")))?;
+        let patterns =
+            (find_annotation(job, COLLECT_ANNOTATION).map(parse_patterns).transpose())
+                .map_err(|problem| Failure::usage(format!("{COLLECT_ANNOTATION} {problem}")))?;
         let grace_period = pod_spec(job).termination_grace_period_seconds.unwrap_or_default();
         let transfer = Transfer {
             bucket: self.bucket.into(),

@@ -31,7 +31,9 @@ pub(super) fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
     let queue = queue.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
         let job = delta.object();
-        if ownership::has_finalizer(&job.metadata, NOTICE_FINALIZER) || notice::needs_finalizer(job) || !variables::list_expired(job).is_empty()
+        if ownership::has_finalizer(&job.metadata, NOTICE_FINALIZER)
+            || notice::needs_finalizer(job)
+            || !variables::list_expired(job).is_empty()
         {
             queue.add(object_key(&job.metadata));
         }

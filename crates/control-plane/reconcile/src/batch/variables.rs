@@ -31,9 +31,7 @@ mod tests {
     use super::*;
 
     fn build_job(conditions: Value, finalizers: Value) -> Job {
-        let refer = |name: &str, secret: &str, key: &str| {
-            json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}})
-        };
+        let refer = |name: &str, secret: &str, key: &str| json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}});
         let env = [
             refer("PIECEWORK_CALLER", "a-env-1", "variables"),
             refer("TOKEN", "a-env-2", "piecework-env.TOKEN"),

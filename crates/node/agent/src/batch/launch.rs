@@ -12,7 +12,10 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_api::InvalidValue;
 use piecework_batch_api::{
     extensions::{UMASK_ANNOTATION, parse_umask},
-    files::{CACHE_DIRECTORY, CACHE_VARIABLE, COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns, stores_files},
+    files::{
+        CACHE_DIRECTORY, CACHE_VARIABLE, COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns,
+        stores_files,
+    },
     items::{
         Placeholder,
         batch::{Assignment, AssignmentError},
@@ -260,12 +263,7 @@ async fn add_item_files(
             pass_file(spec, shared.join(name), name, name == RESPONSE_FILE);
         }
     }
-    Ok(PlannedFiles {
-        directory,
-        has_upload,
-        patterns,
-        restart: spec.attempt,
-    })
+    Ok(PlannedFiles { directory, has_upload, patterns, restart: spec.attempt })
 }
 
 /// Returns the working directory as the runner sees it. The runner creates it in the node's
@@ -327,7 +325,9 @@ fn build_plan(inputs: &ContainerInputs<'_>, spec: &ContainerSpec) -> Plan {
         termination_message_path: spec.termination_message_path.clone(),
         is_command: spec.is_command,
         copies_to_log: true,
-        has_unreadable_input: piecework_batch_api::variables::has_unreadable_input(inputs.container),
+        has_unreadable_input: piecework_batch_api::variables::has_unreadable_input(
+            inputs.container,
+        ),
         umask: find_annotation(inputs.pod, UMASK_ANNOTATION).and_then(parse_umask),
         caller_directory: spec.find_caller_directory().map(Path::to_owned),
         scratch_volumes: list_scratch_volumes(spec),

@@ -56,6 +56,7 @@ impl Allocator {
         {
             return Ok(allocation.clone());
         }
+        let _unpaused = piecework_fs::pause::defer();
         let (_guard, foreign) = match &self.locks {
             None => (None, Vec::new()),
             Some(locks) => {

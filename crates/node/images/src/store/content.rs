@@ -116,6 +116,7 @@ pub struct ContentStore {
 /// An exclusive lock that prevents adding content.
 pub struct ExclusiveGuard {
     _lock: LockFile,
+    _unpaused: piecework_fs::pause::Guard,
 }
 
 /// A shared lock that keeps garbage collection from removing content that is not yet referenced.
@@ -559,6 +560,7 @@ impl ContentStore {
         &self,
         change: impl FnOnce(&mut ReferenceIndex) -> bool,
     ) -> Result<(), Error> {
+        let _unpaused = piecework_fs::pause::defer();
         let lock = self.open_lock_file("index.lock")?;
         lock.0.lock().map_err(|e| Error::io("lock the image index", e))?;
         let mut index = self.read_references()?;
@@ -639,7 +641,8 @@ impl ContentStore {
     pub fn collect_garbage(&self) -> Result<(), Error> {
         let lock = self.open_lock_file("content.lock")?;
         lock.0.lock().map_err(|e| Error::io("lock the image store", e))?;
-        self.remove_unreachable(&ExclusiveGuard { _lock: lock }).map(drop)
+        let _unpaused = piecework_fs::pause::defer();
+        self.remove_unreachable(&ExclusiveGuard { _lock: lock, _unpaused }).map(drop)
     }
 
     /// Collects garbage unless content is being added. Returns the number of blobs and layers
@@ -655,7 +658,8 @@ impl ContentStore {
     /// Takes the exclusive lock, or returns `None` if it is busy.
     pub fn try_lock_exclusive(&self) -> Result<Option<ExclusiveGuard>, Error> {
         let lock = self.open_lock_file("content.lock")?;
-        Ok(lock.0.try_lock().is_ok().then_some(ExclusiveGuard { _lock: lock }))
+        let _unpaused = piecework_fs::pause::defer();
+        Ok(lock.0.try_lock().is_ok().then_some(ExclusiveGuard { _lock: lock, _unpaused }))
     }
 
     /// Removes unreferenced, unlocked content and returns the number of items removed.
