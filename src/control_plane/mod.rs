@@ -84,6 +84,8 @@ pub struct ControlPlane {
     /// The data directory lock, held if a node agent runs.
     _lock: Option<std::fs::File>,
     host_shutdown: HostShutdown,
+    /// Keeps further items from starting on this node.
+    pub holds: Arc<piecework_agent::Holds>,
     stop_agent: watch::Sender<bool>,
     stop_api: watch::Sender<bool>,
     agent: Option<JoinHandle<Result<(), piecework_agent::Error>>>,
@@ -260,6 +262,7 @@ impl ControlPlane {
             _lock: lock,
             node_data_dir: node_directory.join("node"),
             host_shutdown: HostShutdown::default(),
+            holds: Arc::default(),
             stop_agent,
             stop_api,
             agent: None,
@@ -331,6 +334,7 @@ impl ControlPlane {
             devices: config.devices,
             housekeeping: Some(config.housekeeping),
             host_shutdown: self.host_shutdown.clone(),
+            holds: self.holds.clone(),
         };
         let runtime = node_runtime.runtime.clone();
         let images = node_runtime.images.clone();

@@ -554,6 +554,9 @@ async fn run_on_temporary_server(
         // An in-process request cannot be upgraded to a stream.
         request.stdin_client = Some(load_config(&control_plane.kubeconfig).await?.try_into()?);
     }
+    // On a busy host, many items would start in the time that even one request takes.
+    let holds = control_plane.holds.clone();
+    let interrupts = interrupts.inspect(move |_| holds.hold_all()).boxed_local();
     let need = async || find_need(&client).await.max(Need::Outcome);
     let code = tokio::select! {
         biased;

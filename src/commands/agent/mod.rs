@@ -289,6 +289,7 @@ fn build_node_options(
         devices: options.node.devices.to_config(state_dir, false),
         housekeeping: Some(options.node.to_housekeeping(false)?),
         host_shutdown,
+        holds: Default::default(),
     })
 }
 

@@ -367,7 +367,7 @@ const OTHER_NAMES: Section = Section {
         ),
         (
             extensions::STOP_SIGNAL_ANNOTATION,
-            "The Pod annotation through which `run` passes on a signal such as `SIGINT`.",
+            "The signal, such as `SIGINT`, that `run` passes on to a Pod. On a Job, no item starts.",
         ),
         (
             piecework_batch_api::attempts::INTERRUPTED_CONDITION,

@@ -141,6 +141,7 @@ impl SimulatedNodes {
                 devices: piecework_agent::DeviceConfig::default(),
                 housekeeping: None,
                 host_shutdown: Default::default(),
+                holds: Default::default(),
             };
             let runtime = ScriptedRuntime::new(clock.now()).without_start_history();
             runtime.script(&format!("name:{ENDLESS_CONTAINER}"), Behaviour::run_forever());

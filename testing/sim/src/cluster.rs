@@ -352,6 +352,7 @@ impl SimulatedCluster {
             },
             housekeeping: None,
             host_shutdown: Default::default(),
+            holds: Default::default(),
         };
         let (stop, stopped) = watch::channel(false);
         let runtime: Arc<SimulatedHost> = Arc::clone(&node.host);

@@ -1,10 +1,11 @@
 //! The instructions that the agent can change while a command runs.
 //!
 //! The agent appends each version to a file as a line of JSON, so a partial write is never applied.
+//! While it keeps the file locked, no item starts.
 
 use std::{
     collections::BTreeSet,
-    fs::File,
+    fs::{File, TryLockError},
     io::{self, BufRead, BufReader},
     path::Path,
     time::Duration,
@@ -55,6 +56,15 @@ impl ControlReader {
         self.file.is_some()
     }
 
+    /// Returns whether the agent holds back the next item.
+    pub fn is_held(&self) -> bool {
+        self.file.as_ref().map(BufReader::get_ref).is_some_and(|file| {
+            let result = file.try_lock_shared();
+            let _ = file.unlock();
+            matches!(result, Err(TryLockError::WouldBlock))
+        })
+    }
+
     /// Updates [`Self::current`] with the newest complete version.
     pub fn refresh(&mut self) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
@@ -76,6 +86,17 @@ mod tests {
     use std::io::Write;
 
     use super::*;
+
+    #[test]
+    fn a_lock_holds_items_back_until_its_file_is_closed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let reader = ControlReader::open(file.path()).unwrap();
+        assert!(!reader.is_held());
+        file.as_file().try_lock().unwrap();
+        assert!(reader.is_held());
+        drop(file);
+        assert!(!reader.is_held());
+    }
 
     #[test]
     fn only_complete_versions_are_applied() {

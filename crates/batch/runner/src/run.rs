@@ -132,7 +132,7 @@ fn run_items(
         if plan.awaits_records {
             journal.iter_mut().for_each(JournalWriter::wait_for_acknowledgement);
         }
-        if is_batch && !supervisor.can_continue()? {
+        if (is_batch || plan.is_command) && !supervisor.can_continue()? {
             return Ok(ItemExit { code: 1, ..summary });
         }
         // Even a draining batch runs one item. Without any result, it would look like a Pod that

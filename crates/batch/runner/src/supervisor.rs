@@ -154,9 +154,12 @@ impl<'a> Supervisor<'a> {
             && self.release_at.is_none_or(|time| time <= read_monotonic_clock())
     }
 
-    /// Returns whether another item may start.
+    /// Returns whether another item may start. Waits while the agent holds it back.
     pub fn can_continue(&mut self) -> io::Result<bool> {
-        while self.receive_signal()?.is_some() {}
+        self.wait_for_signals(Duration::ZERO)?;
+        while !self.is_stopping() && self.control.is_held() {
+            self.wait_for_signals(control::POLL_PERIOD)?;
+        }
         Ok(!self.is_stopping() && !self.has_leftovers)
     }
 
@@ -359,10 +362,16 @@ impl<'a> Supervisor<'a> {
             && !self.is_stopping()
             && let Some(remaining) = deadline.checked_sub(read_monotonic_clock())
         {
-            let mut source = [PollFd::new(&self.signals, PollFlags::IN)];
-            let _ = poll(&mut source, remaining.try_into().ok().as_ref());
-            while self.receive_signal()?.is_some() {}
+            self.wait_for_signals(remaining)?;
         }
+        Ok(())
+    }
+
+    /// Takes note of the signals that arrive while no item runs.
+    fn wait_for_signals(&mut self, timeout: Duration) -> io::Result<()> {
+        let mut source = [PollFd::new(&self.signals, PollFlags::IN)];
+        let _ = poll(&mut source, timeout.try_into().ok().as_ref());
+        while self.receive_signal()?.is_some() {}
         Ok(())
     }
 

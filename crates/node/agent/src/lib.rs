@@ -84,6 +84,7 @@ use std::{
 use agent::device_monitor::DeviceMonitor;
 // Exported for the fuzz target.
 pub use crate::batch::history::remaining::report_remaining;
+pub use crate::batch::holds::Holds;
 #[doc(hidden)]
 pub use crate::batch::journal::reader::JournalReader;
 use context::Context;

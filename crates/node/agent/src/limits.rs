@@ -111,6 +111,10 @@ pub const STATUS_DELAY_ROUND_TRIPS: u32 = 10;
 /// Status delay while there are more new Pods than can start concurrently.
 pub const BURST_STATUS_DELAY: Duration = Duration::from_secs(1);
 
+/// How long a node holds back a sweep that has exceeded `--max-fails` there. The Job controller
+/// stops it sooner, unless it has counted differently.
+pub const FAILURE_HOLD_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Maximum concurrent sandbox and container starts per node.
 pub const CONCURRENT_STARTS: usize = 16;
 /// How long a start may hold its permit. A slower start may be hung, so it continues without one.

@@ -29,6 +29,8 @@ pub struct Options {
     pub housekeeping: Option<Housekeeping>,
     /// Makes the agent terminate its Pods before it stops.
     pub host_shutdown: host_shutdown::HostShutdown,
+    /// Lets the agent's owner keep further items from starting.
+    pub holds: std::sync::Arc<crate::Holds>,
 }
 
 /// Settings for host resource management.

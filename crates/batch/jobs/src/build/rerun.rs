@@ -55,7 +55,7 @@ use crate::{
 const MAX_INDEXES_BYTES: usize = 240 << 10;
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
-const STALE_ANNOTATIONS: [&str; 14] = [
+const STALE_ANNOTATIONS: [&str; 15] = [
     ITEM_TIMEOUT_ANNOTATION,
     steering::CANCELLED_ITEMS_ANNOTATION,
     RERUN_OF_ANNOTATION,
@@ -66,6 +66,7 @@ const STALE_ANNOTATIONS: [&str; 14] = [
     "batch.kubernetes.io/cronjob-scheduled-timestamp",
     "cronjob.kubernetes.io/instantiate",
     extensions::CANCEL_ANNOTATION,
+    extensions::STOP_SIGNAL_ANNOTATION,
     extensions::intervention::HELD_BY_ANNOTATION,
     extensions::intervention::CANCELLED_BY_ANNOTATION,
     extensions::intervention::ITEMS_CANCELLED_BY_ANNOTATION,

@@ -19,6 +19,8 @@ use crate::{
     control::{can_cancel, request_cancellation},
     fields::{is_command_job, owns},
     limits::MAX_CONCURRENT_DELETES,
+    requests::patch_job,
+    status::is_parallel,
     watch::{Update, watch},
 };
 
@@ -31,8 +33,12 @@ pub fn keeps_job(job: &CreatedJob) -> bool {
 
 /// Asks the nodes to stop a command with `signal`. If that fails, it gets its usual stop signal.
 async fn request_signal(client: &ApiClient, job: &CreatedJob, signal: &str) {
-    let Ok(pods) = job.list_pods(client, UNFINISHED).await else { return };
     let patch = json!({"metadata": {"annotations": {STOP_SIGNAL_ANNOTATION: signal}}});
+    if !job.is_on_kubernetes && is_parallel(&job.job) {
+        // This one request keeps items from starting while each Pod gets its own.
+        let _ = patch_job(client, &job.job, patch.clone()).await;
+    }
+    let Ok(pods) = job.list_pods(client, UNFINISHED).await else { return };
     let annotate = async |pod| drop(client.merge_patch(&job.pod_path(pod), &patch).await);
     futures::stream::iter(&pods).for_each_concurrent(MAX_CONCURRENT_DELETES, annotate).await;
 }

@@ -1,12 +1,12 @@
-//! Indexes the Pods bound to each node and the Secrets, ConfigMaps, claims and ServiceAccounts they
-//! reference.
+//! Indexes the Pods bound to each node and the Secrets, ConfigMaps, claims, ServiceAccounts and Jobs
+//! they reference.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use piecework_api::kinds;
+use piecework_api::{kinds, owner::GroupKind};
 use piecework_json::Value;
 use piecework_store::Entry;
 
@@ -20,6 +20,8 @@ pub(super) enum ReferenceKind {
     Secret,
     Claim,
     ServiceAccount,
+    /// The Job that owns the Pod.
+    Job,
     /// The blobs and tags of the Pod's namespace. The name is empty.
     Content,
 }
@@ -114,7 +116,7 @@ fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     value[field].as_array().into_iter().flatten()
 }
 
-/// Returns the objects that a Pod's spec references by name.
+/// Returns the objects that a Pod references by name.
 fn collect_references(pod: &Value) -> BTreeSet<(ReferenceKind, String)> {
     let spec = &pod["spec"];
     let mut references = BTreeSet::from([(ReferenceKind::Content, String::new())]);
@@ -124,6 +126,11 @@ fn collect_references(pod: &Value) -> BTreeSet<(ReferenceKind, String)> {
         }
     };
     add(ReferenceKind::ServiceAccount, &spec["serviceAccountName"]);
+    for owner in list(&pod["metadata"], "ownerReferences") {
+        if GroupKind::JOB.matches_json(owner) {
+            add(ReferenceKind::Job, &owner["name"]);
+        }
+    }
     for secret in list(spec, "imagePullSecrets") {
         add(ReferenceKind::Secret, &secret["name"]);
     }
@@ -171,6 +178,9 @@ mod tests {
         let mut index = NodeIndex::default();
         let pod = |node: &str, phase: &str| {
             json!({
+                "metadata": {
+                    "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": "j"}],
+                },
                 "spec": {
                     "nodeName": node,
                     "serviceAccountName": "robot",
@@ -198,6 +208,7 @@ mod tests {
         index.put("n", "b", Some(&pod("one", "Running")));
         index.put("n", "c", Some(&pod("", "Pending")));
         for (kind, name) in [
+            (ReferenceKind::Job, "j"),
             (ReferenceKind::ServiceAccount, "robot"),
             (ReferenceKind::Secret, "pull"),
             (ReferenceKind::Secret, "s"),

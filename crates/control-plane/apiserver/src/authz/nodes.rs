@@ -152,6 +152,8 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         ("", "persistentvolumeclaims", "") if verb == "get" => {
             NodeDecision::IfUsed(ReferenceKind::Claim)
         }
+        // A node starts no further item of a Job that is being stopped.
+        ("batch", "jobs", "") if is_read => NodeDecision::IfUsed(ReferenceKind::Job),
         ("", "persistentvolumes", "") if verb == "get" => NodeDecision::IfClaimed,
         ("", "serviceaccounts", "token") if verb == "create" => {
             NodeDecision::IfUsed(ReferenceKind::ServiceAccount)
@@ -419,7 +421,8 @@ mod tests {
             ("watch", "", "services", "", "", "", Allow),
             ("watch", "discovery.k8s.io", "endpointslices", "", "", "", Allow),
             ("update", "discovery.k8s.io", "endpointslices", "n", "s", "", NoOpinion),
-            ("get", "batch", "jobs", "n", "j", "", NoOpinion),
+            ("watch", "batch", "jobs", "n", "j", "", IfUsed(ReferenceKind::Job)),
+            ("patch", "batch", "jobs", "n", "j", "", NoOpinion),
             ("create", "rbac.authorization.k8s.io", "clusterrolebindings", "", "", "", NoOpinion),
         ];
         for (verb, group, resource, namespace, name, fields, expected) in cases {

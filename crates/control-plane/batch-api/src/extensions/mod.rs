@@ -74,7 +74,8 @@ pub const UMASK_ANNOTATION: &str = "piecework.dev/umask";
 pub const SHARED_DIRECTORY_ANNOTATION: &str = "piecework.dev/shared-directory";
 /// Where a host command's program was found at submission. `rerun` warns if that changes.
 pub const PROGRAM_ANNOTATION: &str = "piecework.dev/program";
-/// On a command's Pod: the signal with which a deletion stops it, such as `SIGINT`.
+/// On a command's Pod: the signal with which a deletion stops it, such as `SIGINT`. On its Job:
+/// no further item starts, because that deletion is about to follow.
 pub const STOP_SIGNAL_ANNOTATION: &str = "piecework.dev/stop-signal";
 /// A program that no image has. The Job controller leaves an init container that runs it out of
 /// Pods, so the Job fails only under a controller that would ignore its annotations.
@@ -125,6 +126,7 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     WEBHOOK_SECRET_ANNOTATION,
     ON_FAILURE_ANNOTATION,
     CANCEL_ANNOTATION,
+    STOP_SIGNAL_ANNOTATION,
     intervention::HELD_BY_ANNOTATION,
     intervention::CANCELLED_BY_ANNOTATION,
     intervention::ITEMS_CANCELLED_BY_ANNOTATION,

@@ -279,11 +279,11 @@ impl Agent {
     fn handle_worker_exit(&mut self, finished: Result<WorkerExit, tokio::task::JoinError>) {
         match finished {
             Ok(WorkerExit::Gone { uid }) => {
-                self.context.forget_eviction(&uid);
+                self.context.forget_pod(&uid);
                 self.updates.remove(&uid);
             }
             Ok(WorkerExit::Finished { uid, pod, remaining }) => {
-                self.context.forget_eviction(&uid);
+                self.context.forget_pod(&uid);
                 // Handle any update that arrived while the worker was exiting.
                 let latest = self.updates.remove(&uid).map(|worker| worker.borrow().clone());
                 self.finished_pods.insert(uid, remaining);

@@ -205,7 +205,8 @@ async fn add_control(
         control::create(&directory, &initial)
             .map_err(|source| LaunchError::RunnerFiles { directory, source })
     };
-    disk::run_blocking(create).await?
+    context.holds.add(&context.client, pod, disk::run_blocking(create).await??);
+    Ok(())
 }
 
 async fn add_journal(

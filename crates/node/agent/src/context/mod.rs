@@ -28,6 +28,7 @@ use crate::{
         charges::Charges,
         files::{item_cache::ItemCaches, upload_cache::UploadCache},
         history::reporter::Reporter,
+        holds::Holds,
     },
     devices::manager::DeviceManager,
     eviction::runaways::RunawayChecks,
@@ -52,6 +53,7 @@ pub struct Context {
     pub uploads: UploadCache,
     pub item_caches: ItemCaches,
     pub charges: Charges,
+    pub holds: Arc<Holds>,
     pub devices: DeviceManager,
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
@@ -136,6 +138,7 @@ impl Context {
             uploads: UploadCache::open(paths.uploads()),
             item_caches: ItemCaches::new(paths.clone()),
             charges: Charges::default(),
+            holds: Arc::clone(&options.holds),
             runner_command: OnceCell::new(),
             runner_cache: options.runner_cache.clone(),
             devices: DeviceManager::new(paths.clone(), options.devices.clone()),
@@ -181,8 +184,10 @@ impl Context {
         });
     }
 
-    /// Clears the pending eviction of a finished or deleted Pod, and what would decide its blame.
-    pub fn forget_eviction(&self, uid: &str) {
+    /// Clears the hold and the pending eviction of a finished or deleted Pod, and what would decide
+    /// its blame.
+    pub fn forget_pod(&self, uid: &str) {
+        self.holds.forget(uid);
         self.disk_at_start.lock().remove(uid);
         // No need to wake the workers.
         self.evictions.send_if_modified(|evictions| {

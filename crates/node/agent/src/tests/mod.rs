@@ -94,6 +94,7 @@ impl TestCluster {
             devices: crate::DeviceConfig::default(),
             housekeeping: Some(Housekeeping { files_in_memory: false, ..Housekeeping::default() }),
             host_shutdown: Default::default(),
+            holds: Default::default(),
         };
         let (stop, stopped) = watch::channel(false);
         let runtime = Arc::new(self.runtime.clone());

@@ -197,6 +197,9 @@ impl Worker {
         let pod = self.desired.newest();
         let has_succeeded =
             pod.and_then(|pod| decide_last_result(&pod, &self.observed, &container));
+        if has_succeeded == Some(false) && exit.is_some() {
+            self.context.holds.count_failure(&job_pod.job_uid);
+        }
         if has_succeeded == Some(true) && container.reason == STOPPED_REASON {
             container.failed = false;
             container.reason = "Completed".to_owned();

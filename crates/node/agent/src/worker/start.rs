@@ -402,11 +402,12 @@ async fn try_start(
     if let Some(space) = DiskSpace::read(context.paths.data()) {
         context.disk_at_start.lock().insert(uid.to_owned(), space);
     }
-    let started = context.permits.run_start(
-        pod,
-        StartKind::Container,
-        cancellation.run_unless_cancelled(context.runtime.start_container(&runtime_spec)),
-    );
+    let started = context.permits.run_start(pod, StartKind::Container, async {
+        if context.holds.is_held(pod) {
+            return None;
+        }
+        cancellation.run_unless_cancelled(context.runtime.start_container(&runtime_spec)).await
+    });
     started.await.ok_or(StartError::CANCELLED)?.map_err(|error| match error {
         piecework_runtime::Error::NotFound(id) if id == uid => {
             StartError::new(SANDBOX_CHANGED, "the Pod's sandbox has died and will be recreated")

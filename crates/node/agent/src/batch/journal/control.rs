@@ -33,13 +33,16 @@ pub fn read(pod: &Pod) -> Control {
     }
 }
 
-/// Creates the control file in `directory`, readable by any container user. Blocking.
-pub fn create(directory: &Path, control: &Control) -> io::Result<()> {
+/// Creates and returns the control file in `directory`, readable by any container user. Blocking.
+pub fn create(directory: &Path, control: &Control) -> io::Result<File> {
     fs::create_dir_all(directory)?;
     let mut file = File::options().append(true).create(true).open(directory.join(CONTROL_FILE))?;
     file.set_permissions(Permissions::from_mode(0o644))?;
     // An empty file needs no disk block.
-    if *control == Control::default() { Ok(()) } else { file.write_all(&control.encode()) }
+    if *control != Control::default() {
+        file.write_all(&control.encode())?;
+    }
+    Ok(file)
 }
 
 /// Appends each new version of the instructions, until the Pod or the file is gone.
