@@ -299,7 +299,7 @@ impl<'a> WorkDirectory<'a> {
 
     /// Fails an item that wrote to `..`, from where no pattern can collect.
     fn check_parent(&self) -> Option<Incident> {
-        let mut entries = walk_tree(self.parent).min_depth(1).max_depth(1).into_iter().flatten();
+        let entries = walk_tree(self.parent).min_depth(1).max_depth(1).into_iter().flatten();
         let stray = entries
             .filter(|entry| !entry.file_name().as_bytes().starts_with(b"."))
             .find(|entry| entry.path() != self.path && !stray_files::is_cache(entry.path()))?;
