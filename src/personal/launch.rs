@@ -208,6 +208,7 @@ pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
         }
         terminate(record).await?;
         launch(data_dir).await.context("no Job or schedule starts until this is fixed")?;
+        warn_about_losses(record, data_dir)?;
         return Ok(true);
     }
     let state = record.as_ref().map(|record| record.state);
@@ -226,12 +227,21 @@ pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
         return Ok(true);
     };
     print_note("Your personal server had ended unexpectedly, and has been restarted.");
-    if let Some(names) =
-        ServerRecord::read(data_dir)?.and_then(|new| new.limits.list_lower(&earlier.limits))
-    {
+    warn_about_losses(&earlier, data_dir)?;
+    Ok(true)
+}
+
+/// Says what the server that has just been started lacks, compared with the `earlier` one.
+fn warn_about_losses(earlier: &ServerRecord, data_dir: &Path) -> anyhow::Result<()> {
+    let new = ServerRecord::read(data_dir)?;
+    if let Some(names) = new.and_then(|new| new.limits.list_lower(&earlier.limits)) {
         warn_about_limits(&format!("before ({names})"), data_dir);
     }
-    Ok(true)
+    if unit::read_enabled(data_dir).is_some() && !unit::is_installed(data_dir) {
+        let install = format_command("--install", data_dir);
+        print_warning(&format!("at boot, systemd starts another copy of piecework; run {install}"));
+    }
+    Ok(())
 }
 
 /// Starts the directory's personal server if it has one that is not running.

@@ -1,7 +1,7 @@
 //! What a data directory remembers about its last server.
 //!
-//! The record of every release stays readable, and a newer release that cannot keep its record
-//! readable raises [`FORMAT`].
+//! The record of every release stays readable. A release that changes any format of the data
+//! directory raises [`FORMAT`], so that no earlier one replaces its server and then fails to start.
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 

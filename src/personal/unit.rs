@@ -56,12 +56,15 @@ pub(super) fn is_possible() -> bool {
 
 /// Returns whether an enabled unit starts this program for the directory.
 pub(super) fn is_installed(data_dir: &Path) -> bool {
-    let check = || {
-        let link = find_unit_directory()?.join("default.target.wants").join(format_name(data_dir));
-        let command = format_command_line(&env::current_exe()?, data_dir)?;
-        anyhow::Ok(fs::read_to_string(link)?.contains(&command))
-    };
-    has_systemd() && check().unwrap_or(false)
+    let command =
+        env::current_exe().ok().and_then(|path| format_command_line(&path, data_dir).ok());
+    read_enabled(data_dir).zip(command).is_some_and(|(unit, command)| unit.contains(&command))
+}
+
+/// Returns the text of the directory's unit, if systemd runs and it is enabled.
+pub(super) fn read_enabled(data_dir: &Path) -> Option<String> {
+    let link = find_unit_directory().ok()?.join("default.target.wants").join(format_name(data_dir));
+    fs::read_to_string(link).ok().filter(|_| has_systemd())
 }
 
 /// Blocks until the server is ready. A mere start would do nothing if systemd has not yet noticed

@@ -50,9 +50,9 @@ const PLACE_VARIABLES: [&str; 7] =
 const PLACE_PREFIXES: [&str; 4] = ["PIECEWORK_", "SLURM_", "PBS_", "LSB_"];
 /// An update of the system is not taken for a change of the work.
 const SYSTEM_DIRECTORIES: [&str; 4] = ["/bin", "/sbin", "/usr/bin", "/usr/sbin"];
-/// The change that stands for everything that a run without `--name` depends on.
+/// The change that stands for everything that a scheduled run, or one without `--name`, depends on.
 pub(super) const UNRECORDED: &str =
-    "an earlier run had no --name, so its files and variables are unknown";
+    "an earlier run was scheduled or had no --name, so its files and variables are unknown";
 
 /// The value of [`DEPENDS_ON_ANNOTATION`].
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -253,13 +253,14 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     if read_relocation(earlier).links != links {
         descriptions.push("the links that leave the upload have changed".into());
     }
-    let had_no_name = is_generated_name(&old, &earlier.name_any());
+    let is_unrecorded =
+        is_generated_name(&old, &earlier.name_any()) || !earlier.owner_references().is_empty();
     let [old, new] = [old, new].map(remove_limits);
     let evidence = format!("{old:?} {new:?} {links:?}");
     let mut changes = Vec::from_iter(descriptions.into_iter().map(|text| (text, evidence.clone())));
     match before {
         Some(before) => changes.extend(compare_digests(&before.digests, &now)),
-        None if had_no_name => changes.push((UNRECORDED.into(), evidence)),
+        None if is_unrecorded => changes.push((UNRECORDED.into(), evidence)),
         // The first release resumed without a record.
         None => {}
     }

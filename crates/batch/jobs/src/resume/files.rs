@@ -262,7 +262,7 @@ pub(super) fn compare_times(
             && !upload.is_some_and(|directory| path.starts_with(directory))
             && !is_own_output(path);
         let file = path.metadata().ok().filter(|file| is_input && file.is_file() && file.len() > 0);
-        let used_until = run.finished_at.filter(|_| !naming.is_script).or(created_at);
+        let used_until = if naming.is_script { created_at } else { run.finished_at };
         if let Some(file) = file
             && used_until.is_some_and(|time| file.mtime() > time.as_second())
         {
