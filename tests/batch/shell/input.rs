@@ -126,7 +126,7 @@ fn command_fails_when_its_client_dies() {
         exits 1 piecework wait a
 
         mkfifo input; exec 3<> input; echo first >&3
-        piecework run --attach --name b --host -- tee part < input &
+        piecework run --attach --name b --host -i -- tee part < input &
         eventually grep first part
         kill -KILL $!
         exits 1 piecework wait b

@@ -64,7 +64,7 @@ fn a_members_job_gets_neither_the_directory_nor_the_input_of_the_caller() {
     let team = Team::start(&[]);
     team.bob.ok("piecework run --attach --name a --image busybox --collect .made -- touch .made
         rm .made; piecework rerun a; rm .made
-        echo text | piecework run --attach --name reader --host -- cat");
+        echo text | piecework run --attach --name reader --host -i -- cat");
     check_as_root(
         &team,
         r#"
@@ -87,7 +87,8 @@ fn a_members_job_gets_neither_the_directory_nor_the_input_of_the_caller() {
 fn a_partial_rerun_compares_the_options_of_a_members_job_but_reads_none_of_its_files() {
     let team = Team::start(&[]);
     team.bob.ok("echo 'test $1 != 2' > s.sh
-        piecework run --attach --name a --host --array 0-2 -- sh s.sh {} && false
+        piecework run --attach --name a --image busybox --here --array 0-2 -- sh s.sh {} && false
+        piecework run --attach --name c --host -- true
         piecework run --attach --name b --image busybox --array 0-2 -- test {} != 2 && false
         echo true > s.sh");
     check_as_root(
@@ -96,6 +97,8 @@ fn a_partial_rerun_compares_the_options_of_a_members_job_but_reads_none_of_its_f
         exits 0 piecework rerun a -n bob --failed
         grep 'keeping 2 results without a check for changed inputs' err
         grep 's.sh has changed' err && false
+        exits 2 piecework rerun c -n bob
+        grep "takes its variables from its user's shell" err
         exits 1 piecework rerun b -n bob --failed
         grep keep err && false
         exits 1 piecework rerun b -n bob --failed --env SEED=2

@@ -111,6 +111,6 @@ fn joining_a_team_does_not_hide_a_personal_schedule() {
         exits 2 schedule nightly
         $(grep -o 'piecework delete cronjob/nightly --data-dir [^`]*' err)
         exits 0 schedule nightly
-        grep 'created on team server' err"
+        grep 'created on .*team server' err"
     ));
 }

@@ -6,7 +6,7 @@ start_server() {
 }
 start_server
 mkfifo input; exec 3<> input; echo first >&3
-piecework run --attach --name a --host -- sh -c 'cat > part; touch ended' < input &
+piecework run --attach --name a --host -i -- sh -c 'cat > part; touch ended' < input &
 client=$!
 eventually grep first part
 kill -KILL $server

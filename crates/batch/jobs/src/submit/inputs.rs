@@ -4,11 +4,10 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ConfigMap, Secret},
 };
-use kube::ResourceExt;
 use piecework_api::names;
 use piecework_batch_api::{items::INPUTS_LABEL, variables};
 use piecework_client::{
-    path::{escape, namespace_path, object_path},
+    path::{escape, namespace_path},
     untyped::{ApiClient, Failure},
 };
 use serde_json::{Value, json};
@@ -22,7 +21,6 @@ use crate::{
     },
     caller::Caller,
     fields::{find_inputs, uses_host},
-    requests::decode,
     source::{Patience, Reconnect},
 };
 
@@ -72,35 +70,41 @@ pub async fn create(
 }
 
 /// Creates the Secrets with the environments of a `--host` Job and of a notice, and adds them to
-/// `created`. A rerun for another user gets copies of the earlier Job's, if those still exist.
+/// `created`.
 ///
 /// # Errors
 ///
-/// Fails if a request fails, or if the earlier Job's Secret is needed and gone.
+/// Fails if a request fails, or if the Job had the variables of a user who is not the caller.
 pub async fn create_environment(
     client: &ApiClient,
     job: &mut Job,
     caller: Option<&Caller>,
     created: &mut Vec<CreatedInput>,
 ) -> Result<(), Failure> {
-    let data = match (caller, notice::find_secret(job)) {
-        (Some(caller), _) if notice::find_own(job, caller).is_some() => {
-            Some(host::encode_environment(&caller.variables, caller))
+    let refuse = || {
+        Err(Failure::usage(
+            "this Job takes its variables from its user's shell; ask them to repeat it with \
+             `piecework rerun`",
+        ))
+    };
+    match caller.filter(|caller| notice::find_own(job, caller).is_some()) {
+        Some(caller) => {
+            let data = host::encode_environment(&caller.variables, caller);
+            let name = create_secret(client, job, data, created).await?;
+            notice::set_secret(job, Some(name));
         }
-        (_, Some(earlier)) => Some(read_secret(client, job, &earlier).await?),
-        _ => None,
-    };
-    if let Some(data) = data {
-        let name = create_secret(client, job, data, created).await?;
-        notice::set_secret(job, Some(name));
+        None if notice::find_secret(job).is_some() => return refuse(),
+        None => {}
     }
-    let data = match (caller, host::find_secret(job)) {
-        (Some(caller), _) if host::runs_as(job, caller) => host::inherit_environment(job, caller),
-        (_, Some(earlier)) if uses_host(job) => read_secret(client, job, earlier).await?,
-        _ => return Ok(()),
-    };
-    let name = create_secret(client, job, data, created).await?;
-    host::set_secret(job, Some(&name));
+    match caller.filter(|caller| host::runs_as(job, caller)) {
+        Some(caller) => {
+            let data = host::inherit_environment(job, caller);
+            let name = create_secret(client, job, data, created).await?;
+            host::set_secret(job, Some(&name));
+        }
+        None if uses_host(job) && host::find_secret(job).is_some() => return refuse(),
+        None => {}
+    }
     Ok(())
 }
 
@@ -121,16 +125,6 @@ pub async fn create_passed_variables(
         passed_variables::set_secret(job, &name);
     }
     Ok(())
-}
-
-async fn read_secret(client: &ApiClient, job: &Job, name: &str) -> Result<SecretData, Failure> {
-    match client.get(&object_path::<Secret>(&job.namespace().unwrap_or_default(), name)).await {
-        Err(failure) if failure.is_not_found() => Err(Failure::usage(
-            "the variables of this Job were deleted when it ended; its user can repeat it with \
-             `piecework rerun`",
-        )),
-        secret => Ok(decode::<Secret>(&secret?)?.data.unwrap_or_default()),
-    }
 }
 
 /// Creates a Secret for `job`, adds it to `created` and returns its name.
