@@ -48,26 +48,36 @@ pub fn build_command(program: &OsStr, arguments: &[OsString]) -> io::Result<Comm
 /// has to run in their place: `--login`, a file, or nothing for the default.
 fn take_startup_options(arguments: &mut Vec<OsString>) -> OsString {
     let mut startup = OsString::new();
-    if arguments.iter().any(|argument| argument == "--noprofile") {
-        return startup;
-    }
+    let mut is_login = false;
+    let mut has_profile = true;
     let mut index = 0;
     while let Some(option) = arguments.get(index).and_then(|argument| argument.to_str()) {
         match option {
             "--rcfile" | "--init-file" if index + 1 < arguments.len() => {
                 startup = arguments.drain(index..index + 2).next_back().unwrap_or_default();
             }
+            "--norc" => {
+                arguments.remove(index);
+                startup = "/dev/null".into();
+            }
             "--login" | "-l" => {
                 arguments.remove(index);
-                startup = "--login".into();
+                is_login = true;
             }
             _ if option == "--" || !option.starts_with('-') => break,
             _ if !option.starts_with("--") && option.contains('l') => {
                 arguments[index] = option.replace('l', "").into();
-                startup = "--login".into();
+                is_login = true;
             }
-            _ => index += 1,
+            _ => {
+                has_profile &= option != "--noprofile";
+                index += 1;
+            }
         }
     }
-    startup
+    match (is_login, has_profile) {
+        (true, true) => "--login".into(),
+        (true, false) => "/dev/null".into(),
+        (false, _) => startup,
+    }
 }
