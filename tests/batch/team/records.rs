@@ -218,9 +218,9 @@ fn a_notice_has_only_the_rights_of_the_member() {
         exits 2 piecework rerun a -n bob --on-failure true
         exits 2 piecework submit -n bob --image busybox --on-failure true -- false
         grep -e --on-failure err
-        WORD=roots piecework rerun a -n bob --detach
-        eventually '[ $(wc -l < home/bob/mail) = 2 ]'
-        uniq home/bob/mail | equals 'bob bobs'
+        WORD=roots exits 2 piecework rerun a -n bob --detach
+        grep "takes its variables from its user's shell" err
+        cat home/bob/mail | equals 'bob bobs'
         "#,
     );
 }

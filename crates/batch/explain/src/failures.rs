@@ -30,9 +30,9 @@ const MAX_INLINE_BYTES: usize = 60;
 const OOM_KILLED: &str = "OOMKilled";
 const NO_SPARE_MEMORY_NOTE: &str =
     "The node had no more memory to spare. Reserve what an item needs with --memory.";
-const UNREADABLE_INPUT_NOTE: &str = "The command had piped input, which could not reach its items, so \
-    reading theirs fails. To pass it to one item, use `piecework run -i`; to make an item of each \
-    line, --each-line -; and to give them no input, add </dev/null.";
+const UNREADABLE_INPUT_NOTE: &str = "The command had piped input, which could not reach its items, \
+    so reading theirs fails, also in a rerun. Repeat it as `piecework run -i` to pass the input to \
+    one item, with --each-line - to make an item of each line, or with </dev/null to give none.";
 /// How a shell reports a program that SIGPIPE has ended.
 const SIGPIPE_EXIT_CODE: i32 = 128 + 13;
 const SIGPIPE_NOTE: &str = "Exit code 141 is SIGPIPE: a program wrote to a pipe whose reader, such \

@@ -24,11 +24,14 @@ use piecework_client::{
         object::SelectedObject,
     },
 };
-use piecework_explain::text::{count, quote};
+use piecework_explain::text::{count, neutralize, quote};
 use piecework_jobs::{
     access::set_annotation,
     authorship::find_other_user,
-    build::{host, notice::find_own, portability, rerun::format_name, schedule::Schedule},
+    build::{
+        host, notice::find_own, passed_variables, portability, rerun::format_name,
+        schedule::Schedule,
+    },
     caller::Caller,
     collect::{CONFLICTS_DIRECTORY, collects_files},
     fields::{is_command_job, is_job, reads_stdin, uses_host},
@@ -80,8 +83,6 @@ pub struct Submission<'a> {
     request: &'a SubmitRequest,
     resources: Resources,
     is_on_kubernetes: bool,
-    /// Unset for a command or a rerun.
-    is_manifest: bool,
     history: Option<HistoryClient>,
     inputs: Vec<CreatedInput>,
     /// Set if the only Job keeps its files and records in a bucket.
@@ -147,7 +148,6 @@ impl<'a> Submission<'a> {
         let mut submission = Self {
             client,
             request,
-            is_manifest,
             resources: Resources::discover(client).await?,
             is_on_kubernetes: !client.is_piecework().await?,
             history: HistoryClient::discover(client).await?,
@@ -177,6 +177,17 @@ impl<'a> Submission<'a> {
             remove_resource_version(job);
             // The server explains what is wrong with a malformed one.
             if let Some(mut typed) = read_job(job) {
+                let passed = Vec::from_iter(passed_variables::list_names(&typed)).join(", ");
+                if is_manifest && !passed.is_empty() {
+                    return Err(RunError::rejected(neutralize(&format!(
+                        "a manifest cannot take {passed} from your shell; refer to a key of an \
+                         ordinary Secret, and create that with --secret"
+                    ))));
+                } else if submission.base.as_ref().is_some_and(|base| base.newest.is_some())
+                    && !(*resumes || passed.is_empty())
+                {
+                    reporter.report(&neutralize(&format!("passing on {passed} from this shell")));
+                }
                 if is_manifest {
                     portability::forget_options(&mut typed);
                 }
@@ -385,12 +396,8 @@ impl<'a> Submission<'a> {
                 created::record_submission_time(&mut typed);
             }
             inputs::create_environment(client, &mut typed, caller, &mut self.inputs).await?;
-            // A manifest must not be able to ask for the caller's variables.
-            if !self.is_manifest {
-                let caller = self.request.caller.as_ref();
-                inputs::create_passed_variables(client, &mut typed, caller, &mut self.inputs)
-                    .await?;
-            }
+            let own = self.request.caller.as_ref();
+            inputs::create_passed_variables(client, &mut typed, own, &mut self.inputs).await?;
             if let Some(transfer) = &self.transfer {
                 transfer.apply(client, &mut typed, &mut self.inputs, reporter).await?;
             }
