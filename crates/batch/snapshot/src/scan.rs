@@ -57,7 +57,7 @@ pub fn scan(directory: &Path, named: &BTreeSet<PathBuf>) -> Result<Scan> {
     let mut scopes = ancestors.map(Scope::read).collect::<Result<Vec<_>>>()?;
     scopes.reverse();
     let outputs = [fstat(io::stdout()), fstat(io::stderr())].into_iter().flatten().map(Stamp::from);
-    let mut credential_names = GitignoreBuilder::new(directory);
+    let mut credential_names = GitignoreBuilder::new("/");
     for pattern in CREDENTIALS.split_whitespace() {
         credential_names.add_line(None, pattern).expect("the patterns are valid");
     }
@@ -217,12 +217,17 @@ impl Scanner<'_> {
         Ok(Decision::Take)
     }
 
-    /// Is false within a directory of credentials, which was entered because the user allows it.
+    /// Is false within a directory of credentials that was entered because a rule allows it.
     fn holds_credentials(&self, path: &Path, is_directory: bool) -> bool {
-        let matches = |path, is_directory| self.credential_names.matched(path, is_directory);
-        let mut parents = path.ancestors().skip(1).take_while(|parent| *parent != self.root);
-        matches(path, is_directory).is_ignore()
-            && !parents.any(|parent| matches(parent, true).is_ignore())
+        // `.env` is also a usual name of a virtual environment.
+        let matches = |path, is_directory| {
+            self.credential_names.matched(path, is_directory).is_ignore() && !is_environment(path)
+        };
+        if path.parent() == Some(self.root) {
+            return matches(path, is_directory)
+                || self.root.ancestors().any(|up| matches(up, true));
+        }
+        matches(path, is_directory) && !path.ancestors().skip(1).any(|up| matches(up, true))
     }
 
     /// Returns whether the nearest matching rule ignores `path`. `file` indexes [`Scope::Rules`].

@@ -5,6 +5,9 @@ list() { piecework run --host --upload project --shell -- "find . -type f | sort
 exits 2 list
 grep '\.env, \.netrc, \.ssh/.* may hold credentials.*!/\.env to upload it' err
 
+exits 2 piecework run --host --upload project/sub/.aws -- true
+grep 'credentials may hold credentials' err
+
 printf '%s\n' .netrc '!/.ssh/' .aws > project/.pieceworkignore
 echo .env > project/.gitignore
 kept='./.env.example ./.gitignore ./.pieceworkignore ./.ssh/id_ed25519'

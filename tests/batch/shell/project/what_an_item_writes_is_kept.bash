@@ -34,6 +34,12 @@ exits 0 run --collect model.pt
 grep '".out/metrics", among others, was not collected' err
 equals 'model 7' < model.pt
 
-exits 0 piecework run $MODE --upload . -- true
+exits 1 piecework run $MODE --upload . --no-history --shell -- 'echo 3 > checkpoint; exit 1'
+fetch=$(grep -o 'piecework results .*--dir' err)
+exits 1 $fetch ../failed
+cat ../failed/piecework-failed/*/checkpoint | equals 3
+
+exits 0 piecework run $MODE --upload . --name idle -- true
 cp err ../notes
 exits 1 grep -e --dir ../notes
+piecework results idle --dir ../idle

@@ -20,7 +20,7 @@ use piecework_client::{
 };
 use piecework_explain::{JobState, text::format_title};
 use piecework_jobs::{
-    collect::{collects_files, has_stored_files, stores_files},
+    collect::{collects_files, has_stored_files},
     history::HistoryClient,
     requests,
     scheduled_runs::{check_argument, resolve_to_job},
@@ -213,11 +213,8 @@ pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failur
         } else if has_ended {
             context.terminal.write_report(&job.format_line(&context.client))?;
         }
-        let may_have_files = stores_files(&job.job) && summary.state != JobState::Complete;
         if has_ended
-            && (collects_files(&job.job)
-                || may_have_files
-                || has_stored_files(&context.client, &job.job).await)
+            && (collects_files(&job.job) || has_stored_files(&context.client, &job.job).await)
         {
             let reader = suggest(&context.client, &namespace, &["results", &summary.name]);
             let hint = format!("to download its files: {reader} --dir DIR");

@@ -4,9 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use piecework_client::untyped::{ApiClient, Failure, Reporter, object::SelectedObject};
 use piecework_jobs::{
-    collect::{
-        Downloader, FileFollower, choose_directory, collects_files, has_stored_files, stores_files,
-    },
+    collect::{Downloader, FileFollower, choose_directory, collects_files, has_stored_files},
     submit::created::CreatedJob,
 };
 
@@ -83,7 +81,6 @@ pub async fn offer_stored(
     client: &ApiClient,
     request: &RunRequest,
     created: &CreatedJob,
-    is_complete: bool,
     progress: &Progress,
 ) {
     let CreatedJob { job, object, .. } = created;
@@ -92,12 +89,9 @@ pub async fn offer_stored(
         has_files = has_files || has_stored_files(client, &part.run.job).await;
     }
     let reader = match &request.scratch_history {
-        Some(history) if has_files => keep_history(history, client, object, progress),
-        // Only the files of successful items are counted.
-        None if has_files || (stores_files(job) && !is_complete) => {
-            super::suggest_results(client, object)
-        }
-        _ => return,
+        _ if !has_files => return,
+        Some(history) => keep_history(history, client, object, progress),
+        None => super::suggest_results(client, object),
     };
     progress.print_note(&format!("to get the files that the items wrote: {reader} --dir DIR"));
 }

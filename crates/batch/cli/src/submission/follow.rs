@@ -605,8 +605,7 @@ impl JobFollower {
             }
             if job.files.is_none() {
                 let (client, created) = (&self.client, &job.created);
-                files::offer_stored(client, &self.request, created, job.is_complete(), progress)
-                    .await;
+                files::offer_stored(client, &self.request, created, progress).await;
             }
             let mut images = job.images.clone();
             if let Err(failure) = Box::pin(images.add_kept(&self.client, &job.job)).await {

@@ -18,6 +18,7 @@ use std::{
     },
 };
 
+use futures::{TryStreamExt, future::ready};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -43,7 +44,7 @@ use self::{
 use crate::{
     access::find_annotation,
     content::open_retrying_store,
-    history::{HistoryClient, identify_record},
+    history::{AttemptFilter, HistoryClient, identify_record},
     results::{ItemOutcome, ItemResult, ResultReader},
     source::Patience,
 };
@@ -65,13 +66,19 @@ pub fn collects_files(job: &Job) -> bool {
     stores_files(job) && find_annotation(job, COLLECT_ANNOTATION).is_some()
 }
 
-/// Returns whether a successful item of `job` has stored files, or else may have.
+/// Returns whether an attempt of `job` has stored files, or else may have.
 pub async fn has_stored_files(client: &ApiClient, job: &Job) -> bool {
-    let record =
-        identify_record(&job.namespace().unwrap_or_default(), ownership::uid(&job.metadata));
+    let namespace = job.namespace().unwrap_or_default();
+    let record = identify_record(&namespace, ownership::uid(&job.metadata));
     let checking = async {
         let Some(history) = HistoryClient::discover(client).await? else { return Ok(false) };
-        Ok::<_, Failure>(!history.summarize_items(&record, true).await?.collected.is_empty())
+        // The summary is much shorter than the attempts, but covers only the successful ones.
+        if !history.summarize_items(&record, true).await?.collected.is_empty() {
+            return Ok(true);
+        }
+        let failures = AttemptFilter { failed: true, ..AttemptFilter::default() };
+        let attempts = history.list_attempts(&record, &failures);
+        attempts.try_any(|entry| ready(entry.attempt.files.is_some())).await
     };
     stores_files(job) && checking.await.unwrap_or(true)
 }
@@ -184,7 +191,10 @@ impl Downloader {
         let has_succeeded = item.outcome == ItemOutcome::Succeeded;
         let result = match item.attempt().and_then(|attempt| attempt.files.as_deref()) {
             Some(snapshot) => self.download(item.index, snapshot, has_succeeded).await,
-            None if has_succeeded => Err("neither the history nor a Pod names them".into()),
+            // Only a pattern requires an item to write a file.
+            None if has_succeeded && collects_files(&self.job) => {
+                Err("neither the history nor a Pod names them".into())
+            }
             None => Ok(()),
         };
         if let Err(error) = result {
