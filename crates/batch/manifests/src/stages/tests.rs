@@ -18,7 +18,7 @@ fn describe(objects: &[&str]) -> String {
              metadata: {{name: {name}, annotations: {{{annotations}}}}}}}\n"
         )
     }));
-    let planned = select(parse_for_test(&text), &Default::default()).and_then(|selection| {
+    let planned = select(parse_for_test(&text), &Default::default(), false).and_then(|selection| {
         let documents = selection.documents;
         let stages = plan(&documents)?.into_iter().map(|stage| {
             let indexes = stage.objects.iter().chain(&stage.jobs);
