@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context, bail};
 use piecework_apiserver::{HistoryClaim, pki::Pki};
 use piecework_client::clock::{Clock, SystemClock};
+use piecework_explain::text::quote;
 use piecework_history::{Archive, CLAIM_DIRECTORIES, RestoreOutcome, Retention};
 use piecework_store::{
     EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, copy, copy_snapshot,
@@ -173,6 +174,14 @@ fn resolve_data_dir(explicit: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 
 async fn backup(options: BackupOptions) -> anyhow::Result<()> {
     let directory = resolve_data_dir(options.data_dir.clone())?;
+    let server = crate::personal::locate(directory.clone());
+    if options.data_dir.is_none() && server != directory {
+        let [runs, server] = [&directory, &server].map(|path| quote(&path.to_string_lossy()));
+        bail!(
+            "your data is in two directories; back up each to a file of its own, your local runs \
+             with --data-dir {runs} and your personal server with --data-dir {server}"
+        );
+    }
     let StoreChoice::Etcd(endpoints) = &options.store else {
         if options.history_database.is_some() {
             bail!("--history-database requires --store etcd=URL");

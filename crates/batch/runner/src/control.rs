@@ -5,18 +5,36 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{File, TryLockError},
+    fs::File,
     io::{self, BufRead, BufReader},
     path::Path,
     time::Duration,
 };
 
+use nix::fcntl::{FcntlArg, fcntl};
 use serde::{Deserialize, Serialize};
 
 /// The name of the file.
 pub const CONTROL_FILE: &str = "control";
 /// How often the runner looks for a new version while an item runs.
 pub(crate) const POLL_PERIOD: Duration = Duration::from_millis(500);
+
+/// Locks or unlocks a control file that is open for writing. Unlike a change of the file, a lock needs
+/// no disk space and ends with the agent.
+pub fn set_held(file: &File, is_held: bool) -> io::Result<()> {
+    let lock = describe_lock(if is_held { libc::F_WRLCK } else { libc::F_UNLCK });
+    Ok(fcntl(file, FcntlArg::F_OFD_SETLK(&lock)).map(drop)?)
+}
+
+/// Returns whether the file is locked. This takes no lock, which could make [`set_held`] fail.
+pub fn is_held(file: &File) -> bool {
+    let mut lock = describe_lock(libc::F_RDLCK);
+    fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok() && i32::from(lock.l_type) != libc::F_UNLCK
+}
+
+fn describe_lock(kind: i32) -> libc::flock {
+    libc::flock { l_type: kind as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 }
+}
 
 /// The changes to a [`Plan`](crate::plan::Plan).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,11 +76,7 @@ impl ControlReader {
 
     /// Returns whether the agent holds back the next item.
     pub fn is_held(&self) -> bool {
-        self.file.as_ref().map(BufReader::get_ref).is_some_and(|file| {
-            let result = file.try_lock_shared();
-            let _ = file.unlock();
-            matches!(result, Err(TryLockError::WouldBlock))
-        })
+        self.file.as_ref().map(BufReader::get_ref).is_some_and(is_held)
     }
 
     /// Updates [`Self::current`] with the newest complete version.

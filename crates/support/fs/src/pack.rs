@@ -84,8 +84,12 @@ fn append(
         (Some(file), None) => {
             links.extend((metadata.nlink() > 1).then(|| (inode, name.to_owned())));
             header.set_size(metadata.len());
-            // A file that grows or shrinks meanwhile must still fill its entry exactly.
-            archive.append_data(&mut header, name, file.chain(io::repeat(0)).take(metadata.len()))
+            let mut contents = file.take(metadata.len());
+            archive.append_data(&mut header, name, &mut contents)?;
+            match contents.limit() {
+                0 => Ok(()),
+                _ => Err(io::Error::other("it shrank while it was being read; try again")),
+            }
         }
         _ if metadata.is_symlink() => archive.append_link(&mut header, name, path.read_link()?),
         _ if metadata.is_dir() => archive.append_data(&mut header, name, io::empty()),

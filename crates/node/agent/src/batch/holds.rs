@@ -149,10 +149,9 @@ fn update(holds: &Weak<Holds>, job_uid: &str, change: impl FnOnce(&mut WatchedJo
     }
 }
 
-/// Unlike a change of the file, a lock needs no disk space and ends with the agent.
 fn lock(control: &File, is_held: bool) {
     // After a failure, only the deletion of its Pod stops the runner.
-    if is_held { drop(control.try_lock()) } else { drop(control.unlock()) }
+    let _ = piecework_runner::control::set_held(control, is_held);
 }
 
 #[cfg(test)]
@@ -191,7 +190,7 @@ mod tests {
 
         /// Also checks that the Pod's runner sees the same.
         fn is_held(&self) -> bool {
-            let is_locked = self.control.reopen().unwrap().try_lock_shared().is_err();
+            let is_locked = piecework_runner::control::is_held(&self.control.reopen().unwrap());
             assert_eq!(self.holds.is_held(&self.pod), is_locked);
             is_locked
         }
