@@ -28,6 +28,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("fs", &[]),
     ("logs", &[]),
     ("telemetry", &[]),
+    ("text", &[]),
     ("tls", &[]),
     ("proxy", &["telemetry", "tls"]),
     ("streaming", &[]),
@@ -79,7 +80,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("images", &["content", "fs", "proxy", "runtime", "telemetry", "tls"]),
-    ("snapshot", &["content", "fs"]),
+    ("snapshot", &["content", "fs", "text"]),
     ("runtime", &["fs", "logs", "streaming"]),
     ("runner", &["content", "fs", "logs", "runtime", "snapshot"]),
     (
@@ -121,6 +122,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "logs",
             "reconcile",
             "snapshot",
+            "text",
         ],
     ),
     (
@@ -138,6 +140,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "reconcile",
             "runtime",
             "telemetry",
+            "text",
             "tls",
         ],
     ),
