@@ -174,6 +174,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "logs",
             "manifests",
             "streaming",
+            "text",
         ],
     ),
 ];

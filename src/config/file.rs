@@ -3,7 +3,8 @@
 use std::{
     collections::BTreeMap,
     ffi::OsStr,
-    fs,
+    fs::File,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -30,8 +31,13 @@ pub(super) fn load(
     path.map_or(Ok(Vec::new()), |path| read(&path))
 }
 
+/// Reads a file that a person has written, such as settings or a token.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    io::read_to_string(piecework_text::decode(File::open(path)?))
+}
+
 fn read(path: &Path) -> anyhow::Result<Vec<Setting>> {
-    let text = fs::read_to_string(path)
+    let text = read_text(path)
         .with_context(|| format!("cannot read configuration file {}", path.display()))?;
     let path = std::path::absolute(path)?;
     let to_line = |offset| 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();

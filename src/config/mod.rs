@@ -18,7 +18,7 @@ use std::{ffi::OsString, io::Write, path::PathBuf};
 use anyhow::Context;
 use clap::{Command, FromArgMatches, error::ErrorKind};
 
-pub use self::environment::Environment;
+pub use self::{environment::Environment, file::read_text};
 use self::{
     resolver::Resolver,
     setting::{Setting, Source},
@@ -145,7 +145,7 @@ pub fn has_file(subcommand: &str, environment: &Environment) -> bool {
 
 /// Returns the group in root's `server.toml`, if that file is readable and configures a team server.
 pub fn find_host_team() -> Option<String> {
-    let text = std::fs::read_to_string("/etc/piecework/server.toml").ok()?;
+    let text = read_text("/etc/piecework/server.toml".as_ref()).ok()?;
     Some(text.parse::<toml::Table>().ok()?.get("team")?.as_str()?.into())
 }
 

@@ -294,7 +294,7 @@ fn build_node_options(
 }
 
 fn read_file(path: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
+    crate::config::read_text(path).with_context(|| format!("failed to read {}", path.display()))
 }
 
 /// Reads a bootstrap token. Returns `None` if the file is missing, which is fine once the node has

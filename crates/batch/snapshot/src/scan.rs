@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     ops::Bound,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -118,10 +118,9 @@ fn read_rules(directory: &Path, files: &[PathBuf]) -> Result<Gitignore> {
         if !path.is_file() && !is_broken {
             continue;
         }
-        let bytes = fs::read(&path).map_err(|error| Error::read(&path, error))?;
-        for line in String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines() {
+        for line in read_lines(&path).map_err(|error| Error::read(&path, error))? {
             // For git, a malformed pattern matches nothing.
-            if let Err(error) = builder.add_line(None, &escape_braces(line))
+            if let Err(error) = builder.add_line(None, &escape_braces(&line))
                 && is_strict
             {
                 return Err(Error::read(&path, io::Error::other(error)));
@@ -129,6 +128,21 @@ fn read_rules(directory: &Path, files: &[PathBuf]) -> Result<Gitignore> {
         }
     }
     builder.build().map_err(|error| Error::read(directory, io::Error::other(error)))
+}
+
+/// Returns the lines of an ignore file, except for comments. A rule that is not text would match
+/// nothing, and so upload what it was meant to exclude.
+fn read_lines(path: &Path) -> io::Result<Vec<String>> {
+    let bytes = piecework_text::read(path)?;
+    // Beside other line ends, a carriage return is a part of a name, as in macOS's `Icon[\r]`.
+    let end = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
+    let problem = || io::Error::other("it is not text in UTF-8; save it in that encoding");
+    if bytes.contains(&0) {
+        return Err(problem());
+    }
+    let rules = bytes.split(|byte| *byte == end).filter(|line| !line.starts_with(b"#"));
+    let rules = rules.map(|line| line.strip_suffix(b"\r").unwrap_or(line));
+    rules.map(|line| String::from_utf8(line.to_vec()).map_err(|_| problem())).collect()
 }
 
 /// Git takes braces literally, whereas the `ignore` crate reads them as alternatives.

@@ -250,6 +250,24 @@ fn excluded_files_stay_out_of_an_upload() {
     assert_eq!(list_files(&scan(&root, &named).unwrap().selection), "a data/in/b");
 }
 
+#[test]
+fn an_ignore_file_applies_in_any_ordinary_form_or_is_refused() {
+    let tree = create_tree("a secret");
+    let root = tree.path().canonicalize().unwrap();
+    let to_utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    for name in [IGNORE_FILE, ".gitignore"] {
+        let scan_with = |bytes: &[u8]| {
+            fs::write(root.join(name), bytes).unwrap();
+            scan(&root, &BTreeSet::new()).map(|found| list_files(&found.selection))
+        };
+        assert_eq!(scan_with(&to_utf16("\u{feff}secret\r\n.*\r\n")).unwrap(), "a");
+        assert_eq!(scan_with(b"# caf\xe9\rsecret\r.*\r").unwrap(), "a");
+        assert!(matches!(scan_with(&to_utf16("secret\r\n")), Err(Error::Read(..))));
+        assert!(matches!(scan_with(b"caf\xe9\n"), Err(Error::Read(..))));
+        fs::remove_file(root.join(name)).unwrap();
+    }
+}
+
 #[tokio::test]
 async fn refuses_huge_holes_without_reading_them() {
     let root = create_tree("sparse");

@@ -53,8 +53,9 @@ impl OutputFormat {
                     Self::JsonPath(jsonpath::Template::parse(template)?)
                 }
                 Some(("jsonpath-file", path)) => {
-                    let template = std::fs::read_to_string(path)
+                    let template = piecework_text::read(path.as_ref())
                         .map_err(|e| Failure::usage(format!("failed to read {path}: {e}")))?;
+                    let template = String::from_utf8_lossy(&template);
                     Self::JsonPath(jsonpath::Template::parse(template.trim_end())?)
                 }
                 _ => {

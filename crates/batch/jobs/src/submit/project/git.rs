@@ -19,8 +19,9 @@ pub(super) fn is_used(script: &str) -> bool {
 /// Returns whether to add `.git` for a command that uses git. A rule of the user's comes first.
 /// Fails if that would upload credentials.
 pub(super) fn should_include(directory: &Path) -> Result<bool, Failure> {
-    let rules = fs::read_to_string(directory.join(IGNORE_FILE)).unwrap_or_default();
-    if rules.lines().any(|rule| rule.trim_matches(['!', '/', '*', ' ']) == ".git") {
+    let rules = piecework_text::read(&directory.join(IGNORE_FILE)).unwrap_or_default();
+    let rules = String::from_utf8_lossy(&rules);
+    if rules.split(['\n', '\r']).any(|rule| rule.trim_matches(['!', '/', '*', ' ']) == ".git") {
         return Ok(false);
     }
     // This fails if `.git` is a file, which would lead to the original's index.
