@@ -155,7 +155,16 @@ impl CommandTemplate {
             }
             result => result,
         }
-        .map_err(|error| format!("exec {program:?}: {}", format_errno(&error)).into())
+        .map_err(|error| {
+            let is_missing = error.raw_os_error() == Some(libc::ENOENT);
+            let cause = match read_interpreter(&program).filter(|_| is_missing) {
+                Some(path) => {
+                    format!("its interpreter {path:?} does not exist; fix its first line")
+                }
+                None => format_errno(&error),
+            };
+            format!("exec {program:?}: {cause}").into()
+        })
     }
 }
 
@@ -174,10 +183,19 @@ fn shift_index(variable: &mut Vec<u8>, offset: u64) -> Option<()> {
 
 /// Tells a script from a program for another architecture.
 fn is_text(path: &CStr) -> bool {
+    read_start(path).is_some_and(|start| !start.contains(&0))
+}
+
+/// Returns the program of a script's `#!` line. As for the kernel, a carriage return is part of it.
+fn read_interpreter(path: &CStr) -> Option<String> {
+    let start = String::from_utf8_lossy(&read_start(path)?).into_owned();
+    start.strip_prefix("#!")?.split([' ', '\t', '\n']).find(|word| !word.is_empty()).map(Into::into)
+}
+
+fn read_start(path: &CStr) -> Option<Vec<u8>> {
     let mut start = [0; 80];
-    let count =
-        File::open(OsStr::from_bytes(path.to_bytes())).and_then(|mut file| file.read(&mut start));
-    count.is_ok_and(|count| !start[..count].contains(&0))
+    let count = File::open(OsStr::from_bytes(path.to_bytes())).ok()?.read(&mut start).ok()?;
+    Some(start[..count].to_vec())
 }
 
 fn to_c_string(text: impl Into<Vec<u8>>) -> Result<CString, StartError> {
