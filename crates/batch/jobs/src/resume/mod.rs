@@ -46,11 +46,12 @@ use crate::{
     },
     content::open_retrying_store,
     control::ensure_not_held,
-    fields::{find_inputs, reads_stdin, uses_work_directory},
+    fields::{find_inputs, is_command_job, reads_stdin, uses_work_directory},
     history::HistoryClient,
     image::CurrentImage,
     source::{Chunk, Gap, Patience, ReadOptions, Stage},
     submit::{request::SubmitRequest, upload::Upload},
+    suggestion::suggest,
     sweep::{
         ItemList, Remainder, Survey, Sweep, SweepBase, SweepPart, SweepRows, SweepRun, is_here,
     },
@@ -92,9 +93,10 @@ pub async fn plan(
     let job = &mut *command.job;
     let name = job.name_any();
     if HistoryClient::discover(client).await?.is_none() {
-        let problem = "this server keeps no history; set PIECEWORK_BUCKET, or use `piecework rerun \
-                       --failed`";
-        return Err(refuse(&name, problem));
+        let rerun = suggest(client, &request.namespace, &["rerun", &name, "--failed"]);
+        let problem =
+            format!("this server keeps no history; set PIECEWORK_BUCKET, or use `{rerun}`");
+        return Err(refuse(&name, &problem));
     } else if !transfer::is_possible(job) && !client.is_piecework().await? {
         return Err(refuse(&name, transfer::REQUIREMENT));
     }
@@ -322,7 +324,8 @@ async fn find_sweep(
     job: &Job,
 ) -> Result<Option<Sweep>, Failure> {
     let name = job.name_any();
-    check_resumable(job, &name)?;
+    let rerun = suggest(client, &request.namespace, &["rerun", &name, "--failed"]);
+    check_resumable(job, &name, &rerun)?;
     let mut sweep = match Sweep::find(&client.silence(), &request.namespace, &name).await {
         Err(failure) if failure.is_not_found() => {
             client.inform(&format!("job/{name} has no earlier record, so all items run"));
@@ -337,24 +340,28 @@ async fn find_sweep(
         client.inform(&format!("the last job/{name} belongs to {directory}, and is not continued"));
         return Ok(None);
     }
+    if !is_command_job(earlier) {
+        client.inform(&format!("the last job/{name} comes from a manifest, and is not continued"));
+        return Ok(None);
+    }
     if let Some(caller) = &request.caller
         && let Some(user) = find_other_user(client, earlier, caller).await?
     {
         return Err(refuse(&name, &format!("it belongs to {user}; choose another --name")));
     }
-    check_resumable(earlier, &name)?;
+    check_resumable(earlier, &name, &rerun)?;
     Ok(Some(sweep))
 }
 
-fn check_resumable(job: &Job, name: &str) -> Result<(), Failure> {
+fn check_resumable(job: &Job, name: &str, rerun: &str) -> Result<(), Failure> {
     if reads_stdin(job) {
         let problem = "it reads standard input, which the history does not keep; pass a file \
                        instead, or start it again with </dev/null";
         return Err(refuse(name, problem));
     }
-    CommandSpec::from_job(job).map(drop).map_err(|reason| {
-        refuse(name, &format!("{reason}; use `piecework rerun --failed`, or another --name"))
-    })
+    CommandSpec::from_job(job)
+        .map(drop)
+        .map_err(|reason| refuse(name, &format!("{reason}; use `{rerun}`, or another --name")))
 }
 
 fn describe_parameters(job: &Job) -> String {

@@ -19,7 +19,8 @@ pub enum BucketError {
     DamagedJob { key: String },
     /// A rerun is not named by the Jobs whose results it replaces.
     #[error(
-        "the submission of job/{name} was interrupted; cancel it, and use `piecework rerun --failed`"
+        "the submission of job/{name} was interrupted; cancel it, and use `piecework rerun \
+         {name} --failed`"
     )]
     Unlinked { name: String },
 }
