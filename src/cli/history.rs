@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use piecework_cli::since::parse_age;
+use piecework_jobs::duration::parse_positive;
 
 use super::store::parse_limit;
 
@@ -11,11 +11,11 @@ use super::store::parse_limit;
 pub struct HistoryFlags {
     /// Keep the history of successful Jobs for this long, such as 12h or 30d. A server stores its
     /// history limits for later starts; those of a run govern only its own Jobs [default: 30d].
-    #[arg(long, value_name = "DURATION", value_parser = parse_age, help_heading = "History")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive, help_heading = "History")]
     pub history_max_age: Option<Duration>,
     /// Keep the history of Jobs with failures for this long [default: 90d, or --history-max-age if
     /// that is longer].
-    #[arg(long, value_name = "DURATION", value_parser = parse_age, help_heading = "History")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive, help_heading = "History")]
     pub history_max_failure_age: Option<Duration>,
     /// Disk space for the history; beyond it, the largest namespace loses its oldest results
     /// [default: 10Gi].
@@ -28,19 +28,4 @@ pub struct HistoryFlags {
         help_heading = "History"
     )]
     pub no_history: bool,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_ages_with_days() {
-        for (text, hours) in [("2d", 48), ("1d12h", 36), ("120m", 2)] {
-            assert_eq!(parse_age(text), Ok(Duration::from_secs(hours * 3600)));
-        }
-        for text in ["", "0s", "0d", "d", "-1d", "7", "1w"] {
-            assert!(parse_age(text).is_err(), "{text}");
-        }
-    }
 }

@@ -33,7 +33,7 @@ use std::{
 use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand, parser::ValueSource};
 use k8s_openapi::api::core::v1::Taint;
 use piecework_api::{InvalidValue, names};
-use piecework_cli::options::parse_duration;
+use piecework_jobs::duration::{parse_duration, parse_positive};
 
 use self::{
     node::NodeOptions,
@@ -140,7 +140,7 @@ pub struct ServerOptions {
     pub scheduling_order: scheduling::OrderFlag,
     /// Time after which a namespace's past usage counts half in the fair order.
     #[arg(long, value_name = "DURATION", default_value = "168h")]
-    #[arg(value_parser = scheduling::parse_half_life)]
+    #[arg(value_parser = parse_positive)]
     pub share_half_life: Duration,
     /// Let Pods whose timeout plus grace period is at most this long use reserved capacity; they
     /// delay its holder by no more than that.

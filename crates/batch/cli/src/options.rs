@@ -5,8 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use piecework_api::InvalidValue;
 use piecework_batch_api::items::ItemIndexes;
-
-use crate::since::parse_age;
+use piecework_jobs::duration::parse_duration;
 
 /// The namespace option shared by all subcommands.
 #[derive(Debug, Clone, Default, Args)]
@@ -107,12 +106,8 @@ pub struct LogsOptions {
     #[arg(long)]
     pub timestamps: bool,
     /// Show only lines newer than this duration, such as `5s`, `3h` or `7d`.
-    #[arg(
-        long,
-        value_name = "DURATION",
-        value_parser = |text: &str| parse_duration(text).or_else(|_| parse_age(text)),
-        conflicts_with = "since_time"
-    )]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(conflicts_with = "since_time")]
     pub since: Option<Duration>,
     /// Show only lines written since this RFC 3339 timestamp.
     #[arg(long, value_name = "TIMESTAMP")]
@@ -349,21 +344,6 @@ pub struct WaitOptions {
     pub all_namespaces: bool,
 }
 
-/// Parses a duration in Go syntax, such as `1h30m`.
-///
-/// # Errors
-///
-/// Fails if the value is malformed or negative.
-pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
-    let parsed =
-        piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
-    parsed.ok_or_else(|| {
-        InvalidValue::new(format!(
-            "invalid duration {text:?}: expected a value such as 30s, 5m or 1h30m"
-        ))
-    })
-}
-
 /// Also accepts kubectl's plain number.
 fn parse_grace_seconds(text: &str) -> Result<i64, InvalidValue> {
     text.parse().or_else(|_| Ok(parse_duration(text)?.as_secs_f64().ceil() as i64))
@@ -385,25 +365,6 @@ mod tests {
     #[test]
     fn clap_definitions_are_valid() {
         Command::command().debug_assert();
-    }
-
-    #[test]
-    fn parses_durations() {
-        for (text, expected) in [
-            ("0", Some(0)),
-            ("30s", Some(30_000)),
-            ("1h30m", Some(5_400_000)),
-            ("1.5s", Some(1500)),
-            ("300ms", Some(300)),
-            ("", None),
-            ("5", None),
-            ("5x", None),
-            ("-5s", None),
-            ("99999999999999999999s", None),
-            ("18446744073709551615h", None),
-        ] {
-            assert_eq!(parse_duration(text).ok().map(|d| d.as_millis()), expected, "{text}");
-        }
     }
 
     #[test]

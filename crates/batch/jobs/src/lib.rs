@@ -16,6 +16,7 @@ pub mod caller;
 pub mod collect;
 pub mod content;
 pub mod control;
+pub mod duration;
 pub mod fields;
 pub mod history;
 pub mod image;

@@ -10,14 +10,11 @@ use piecework_client::untyped::{
     object::{SelectedObject, wait_for_deletion},
     watcher::{Change, follow},
 };
+use piecework_jobs::duration::parse_duration;
 use serde_json::Value;
 
 use super::select::{Selection, select};
-use crate::{
-    Context,
-    options::{WaitOptions, parse_duration},
-    target,
-};
+use crate::{Context, options::WaitOptions, target};
 
 /// The default timeout with `--for`, as in kubectl.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -134,9 +131,13 @@ impl WaitGoal {
 ///
 /// Fails if it is not a duration.
 pub fn parse_timeout(text: &str) -> Result<Duration, Failure> {
+    let parse = |magnitude| {
+        parse_duration(magnitude)
+            .map_err(|error| Failure::usage(format!("invalid --timeout {text:?}: {error}")))
+    };
     Ok(match text.strip_prefix('-') {
-        Some(magnitude) => parse_duration(magnitude).map(|_| WEEK)?,
-        None => parse_duration(text)?,
+        Some(magnitude) => parse(magnitude).map(|_| WEEK)?,
+        None => parse(text)?,
     })
 }
 

@@ -21,12 +21,12 @@ use piecework_jobs::{
         },
         targets::Target,
     },
+    duration::{convert_days, parse_duration},
     history::parse_job,
     limits::MAX_GANG_SIZE,
 };
 
 pub use self::items::ItemOptions;
-use crate::options::parse_duration;
 
 /// A Job that runs one command, once or for each item.
 #[derive(Debug, Clone, Default, PartialEq, Args)]
@@ -134,15 +134,15 @@ pub struct ExecutionOptions {
     /// Stop all items once N have failed.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_fails: Option<u32>,
-    /// Stop an attempt that runs longer than this, such as 30s or 2h.
+    /// Stop an attempt that runs longer than this, such as 30s, 2h or 1d.
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
     /// Time to exit after a timeout or Ctrl-C, and for background processes to finish after the
     /// command; less than 2s counts as 2s [default for a new Job: 10s].
     #[arg(long, value_name = "DURATION", value_parser = parse_grace_period)]
     pub grace_period: Option<Duration>,
-    /// Set an environment variable; may be repeated. Just NAME passes on your own, which then
-    /// appears in neither the Job nor the history.
+    /// Set an environment variable, whose value may have placeholders; may be repeated. Just NAME
+    /// passes on your own, which then appears in neither the Job nor the history.
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = parse_variable)]
     pub env: Vec<(String, Option<String>)>,
 }
@@ -161,16 +161,16 @@ pub struct PolicyOptions {
     #[arg(long, value_name = "JOB", value_delimiter = ',', value_parser = parse_name)]
     pub after_any: Vec<String>,
     /// Fail the Job if its Pods stay pending for this long.
-    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert_days)]
     pub start_deadline: Option<String>,
     /// Fail the Job if it runs for this long, not counting time in the queue.
-    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert_days)]
     pub run_deadline: Option<String>,
     /// Delete the Job this long after it succeeds; its history stays.
-    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert_days)]
     pub ttl_after_success: Option<String>,
     /// Delete the Job this long after it fails; its history stays.
-    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert_days)]
     pub ttl_after_failure: Option<String>,
     /// If the Job fails, run this command as with --host --shell, with the text of `piecework why`
     /// as its input, such as 'mail -s backup root'.
@@ -248,10 +248,6 @@ fn parse_grace_period(text: &str) -> Result<Duration, InvalidValue> {
     (text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text).ok()))
         .filter(|period| period.subsec_nanos() == 0)
         .ok_or_else(|| InvalidValue::new("expected whole seconds, such as 30s or 5m"))
-}
-
-fn check_duration(text: &str) -> Result<String, InvalidValue> {
-    parse_duration(text).map(|_| text.to_owned())
 }
 
 fn parse_variable(text: &str) -> Result<(String, Option<String>), InvalidValue> {

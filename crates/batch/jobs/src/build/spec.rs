@@ -2,12 +2,12 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use piecework_api::{InvalidValue, duration, quantity::Quantity};
+use piecework_api::{InvalidValue, quantity::Quantity};
 use piecework_batch_api::items::batch::BatchSize;
 use serde::{Deserialize, Serialize};
 
 use super::{cpus::Cpus, gpus::GpuRequest, sources::Source};
-use crate::limits::MIN_MEMORY_BYTES;
+use crate::{duration::parse_positive, limits::MIN_MEMORY_BYTES};
 
 /// A Job that runs one command, once or for each item.
 ///
@@ -185,10 +185,7 @@ pub fn parse_memory(text: &str) -> Result<String, InvalidValue> {
 ///
 /// Returns a message unless it is a positive duration in whole seconds.
 pub fn parse_timeout(text: &str) -> Result<Duration, InvalidValue> {
-    duration::parse(text)
-        .and_then(|timeout| Duration::try_from(timeout).ok())
-        .filter(|timeout| !timeout.is_zero() && timeout.subsec_nanos() == 0)
-        .ok_or_else(|| {
-            InvalidValue::new("expected whole seconds with a unit, such as 30s, 5m or 1h30m")
-        })
+    Some(parse_positive(text)?)
+        .filter(|timeout| timeout.subsec_nanos() == 0)
+        .ok_or_else(|| InvalidValue::new("expected whole seconds, such as 30s, 1h30m or 2d"))
 }
