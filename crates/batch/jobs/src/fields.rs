@@ -1,6 +1,9 @@
 //! Reads and edits the fields by which a Job records how it was built.
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{EnvVar, Pod},
+};
 use kube::ResourceExt;
 use piecework_batch_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
@@ -168,6 +171,11 @@ pub fn escape(text: &str) -> String {
 /// Reverses [`escape`]. Returns `None` if `text` refers to a variable.
 pub fn unescape(text: &str) -> Option<String> {
     (!text.replace("$$", "").contains("$(")).then(|| text.replace("$$", "$"))
+}
+
+/// Returns whether the text of `variable` includes a value of the item, as for `--env A=out/{}`.
+pub(crate) fn refers_to_item(variable: &EnvVar) -> bool {
+    variable.value.as_ref().is_some_and(|text| text.replace("$$", "").contains("$(PIECEWORK_IN"))
 }
 
 /// Formats a `LabelSelector` as a query value. Returns `None` if it is empty or invalid.

@@ -19,7 +19,7 @@ pub fn warn_about_early_read(spec: &CommandSpec, reporter: &dyn Reporter) {
     let PolicySpec { after, after_failure, after_any, .. } = &spec.policies;
     let jobs = [&after[..], after_failure, after_any].concat().join(" and job/");
     for source in spec.sources.iter().filter(|_| !jobs.is_empty()) {
-        if let Source::Lines { file, .. } | Source::Rows { file } = source {
+        if let Source::Lines { file, .. } | Source::Rows { file, .. } = source {
             let file = if source.reads_stdin() { "standard input" } else { file };
             reporter.warn(&neutralize(&format!(
                 "{file} is read now, not after job/{jobs}; if the list is still to be \

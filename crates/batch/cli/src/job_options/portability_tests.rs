@@ -57,6 +57,7 @@ fn names_options_that_kubernetes_cannot_honour() {
         ("--gang 2 --retries 1 -- a", "--retries with --gang"),
         ("--each-line f", "support --each-line without a command"),
         ("--array 1-2 --env a.b=c -- a", "--env a.b"),
+        ("--array 1-2 --env A=out/{} -- a", "a placeholder in --env A"),
         ("--each-line f -- a", "more than 12 MiB"),
     ] {
         let (_, mut job) = build_objects(&format!("--image i {options}"), &input).unwrap();
@@ -64,6 +65,13 @@ fn names_options_that_kubernetes_cannot_honour() {
         let error = translate(&mut job, &sources, &Silent).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn launcher_fills_a_variable_that_is_one_placeholder() {
+    let (_, mut job) = build_objects("--image i --each s=1 --env SEED={s} -- a", "").unwrap();
+    translate(&mut job, &[], &Silent).unwrap();
+    assert!(main_container(&job).command.iter().flatten().any(|word| word.ends_with(" SEED:1:")));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use clap::Parser;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_jobs::{
-    access::{find_annotation, job_spec, main_container},
+    access::{find_annotation, job_spec, main_container, pod_spec},
     build::{
         command::build,
         preview::print_commands,
@@ -46,6 +46,24 @@ fn build_job(line: &str) -> Job {
     try_build(line, line.contains("--each-line").then_some("a\nb\n")).unwrap()
 }
 
+/// Returns the command of each item in an image, followed by a semicolon.
+fn list_commands(line: &str, input: &str) -> String {
+    let (chunks, job) = build_objects(&format!("--image i {line}"), input).unwrap();
+    let mut commands = String::new();
+    let mut print = |command: String| {
+        commands.extend([command.as_str(), ";"]);
+        Ok(())
+    };
+    print_commands(&job, &chunks, &mut print).unwrap();
+    commands
+}
+
+#[track_caller]
+fn assert_refused(line: &str, input: &str, expected: &str) {
+    let error = try_build(&format!("--image i {line}"), Some(input)).unwrap_err();
+    assert!(error.contains(expected), "{line}: {error}");
+}
+
 #[test]
 fn translates_placeholders_and_escapes_the_rest() {
     for (line, expected) in [
@@ -66,8 +84,8 @@ fn expands_the_command_of_each_item() {
         ("--array 1-2 --each x=a,b -- e", "", "e 1 a;e 1 b;e 2 a;e 2 b;"),
         ("--each x=d/a.b --each-line f -- e {2} {x/.} {1//} {#}", "l", "e l a d 0;"),
         ("--each-line f -- e", "a\r\n\r\n\n b \nc", "e a;e ' b ';e c;"),
-        ("--each-row f -- e {b} {a}", "\u{feff}a,b\r\n\"1\n2\",\r\n", r"e '' '1'$'\x0a''2';"),
-        ("--each-row f -- e", "a\tb\n1,2\t3", "e 1,2 3;"),
+        ("--each-row f -- e {b} {a}", "a,b\r\n\"1\n2\",\r\n", r"e '' '1'$'\x0a''2';"),
+        ("--each-row f --header -- e", "a\tb\n1,2\t3", "e 1,2 3;"),
         ("--each x=a -- e {{}} {{x}} {{.}} {{end}}", "", "e '{}' '{x}' '{{.}}' '{{end}}' a;"),
         ("--each x=a -- e {print} ${y} {a,b} [a]{2}", "", "e '{print}' '${y}' '{a,b}' '[a]{2}' a;"),
         (r#"--each x=1 -- e {"o":{},"p":{"x":{x}}}"#, "", r#"e '{"o":{},"p":{"x":1}}';"#),
@@ -78,15 +96,100 @@ fn expands_the_command_of_each_item() {
         ("--each-line f --shell -- => e\n", "a", "e a;"),
         (r"--each-line f --shell -- => e {} \ ", "a", r"e a \ ;"),
     ] {
-        let (chunks, job) = build_objects(&format!("--image i {line}"), input).unwrap();
-        let mut commands = String::new();
-        let mut print = |command: String| {
-            commands.extend([command.as_str(), ";"]);
-            Ok(())
-        };
-        print_commands(&job, &chunks, &mut print).unwrap();
-        assert_eq!(commands, expected, "{line}");
+        assert_eq!(list_commands(line, input), expected, "{line}");
     }
+}
+
+#[test]
+fn a_first_row_is_a_header_only_if_the_command_or_an_option_says_so() {
+    for line in ["-- e", "-- e {1} {2}", "-- e {}", "-I @ -- e @", "--each x=1 -- e {x}"] {
+        assert_refused(&format!("--each-row f {line}"), "0.1,1\n0.2,2\n", "--no-header to run it");
+    }
+    assert_refused("--each-row f -- e {1}", "1,1\n2,2\n", "--no-header");
+    assert_eq!(list_commands("--each-row f --no-header -- e {2}", "a,1\nb,2"), "e 1;e 2;");
+    assert_eq!(list_commands("--each-row f --header -- e {1}", "0.1,1\n0.2,2"), "e 0.2;");
+    assert_eq!(list_commands("--each-row f -- e {f/.} {2}", "f,n\nd/a.b,1"), "e a 1;");
+    assert_eq!(list_commands("--each-row f -- e {2024}", "id,2024\na,1"), "e 1;");
+}
+
+#[test]
+fn an_unknown_name_shows_the_line_that_was_taken_for_the_header() {
+    assert_refused("--each-row f -- e {id}", "\nPlate 7,\nid,n\na,1", r#"line 2 ("Plate 7,")"#);
+    assert_refused("--each-row f --header -- e", "sep=;\nid;n\na;1", "if it is a title");
+}
+
+#[test]
+fn a_separator_at_the_end_of_each_row_adds_no_argument() {
+    assert_eq!(list_commands("--each-row f --header -- e", "a,b,\n1,,\n"), "e 1 '';");
+    assert_eq!(list_commands("--each-row f --no-header -- e {} {3}", ",1,\n"), "e '' 1 '';");
+}
+
+#[test]
+fn braces_that_nearly_name_a_column_are_refused() {
+    let table = "Sample ID,f\na,b\n";
+    for word in ["{Sample Id}", "{sample id/.}", "{Sampel ID}", "{ f }", "{f:03d}", "{f%.gz}"] {
+        assert_refused(&format!("--each-row f -- e {{f}} => {word}"), table, "for the value");
+    }
+    assert_refused("--each-row f -- e {f} {Sample ID}", table, "put the word in quotes");
+    assert_refused("--array 1-2 -- e {:03d}", "", "not a placeholder");
+}
+
+#[test]
+fn the_braces_of_other_languages_stay_beside_similar_names() {
+    for word in
+        ["{s: .id}", "{s:.id}", "{.s}", "{s--}", "{s%=2}", "{s/a/b/}", "{{ s }}", "${s%.gz}"]
+    {
+        let commands = list_commands(&format!("--each s=1 -- e {{s}} => {word}"), "");
+        assert_eq!(commands, format!("e 1 '{word}';"));
+    }
+    assert_eq!(list_commands("--each s=1 -- e {s} {{s:03d}}", ""), "e 1 '{s:03d}';");
+}
+
+#[test]
+fn placeholders_in_variables_are_filled_instead_of_appended() {
+    for (line, input, expected) in [
+        ("--each s=1,2 -e SEED={s} -e A=1 -- e", "", "env SEED=1 e;env SEED=2 e;"),
+        ("--array 7 -e A=$x/{}.o --shell -- e", "", "export A='$x/7.o'; e;"),
+        ("--each-row f -e A={f/.} -e B={} -- e", "f,n\nd/a.b,1", "env A=a B='d/a.b 1' e;"),
+        (r#"--array 7 -e A={"o":{}} -e B={{}} -- e {}"#, "", "e 7;"),
+    ] {
+        assert_eq!(list_commands(line, input), expected, "{line}");
+    }
+    assert_refused("--each s=1 -e SEED={seed} -- e", "", "--env SEED: {seed}");
+}
+
+#[test]
+fn placeholders_in_other_options_are_refused() {
+    for option in [
+        "--workdir /{s}",
+        "--mount /data/{s}:/data",
+        "--mount /:/{}",
+        "--on-failure mail-{s}",
+        "--webhook https://example.com/{#}",
+        "--each out={s}.txt",
+    ] {
+        let flag = option.split(' ').next().unwrap();
+        assert_refused(&format!("--each s=1 {option} -- e"), "", &format!("{flag} cannot fill"));
+    }
+    let mut job = build_job("--image i --each s=1 -- e");
+    assert!(CommandSpec::record_set(&mut job, vec!["a.b=out/{s}".into()]).is_err());
+    CommandSpec::record_set(&mut job, vec!["a={}".into(), r#"b={"c": {}}"#.into()]).unwrap();
+}
+
+#[test]
+fn a_script_of_one_placeholder_runs_each_value() {
+    assert_eq!(list_commands("--each-line f --shell -- {}", "a | b\nc $d"), "a | b;c $d;");
+    // An unset shell variable must not turn the values into commands.
+    assert_refused("--each-line f --shell -- => ", "a", "needs a script");
+    assert_refused("--each x=a --each y=b --shell -- {}", "", "--shell -- {1}");
+}
+
+#[test]
+fn every_duration_can_have_days() {
+    let job = build_job("--image i --timeout 2d --grace-period 1d --run-deadline 1d12h -- e");
+    assert_eq!(pod_spec(&job).active_deadline_seconds, Some(172_800));
+    assert_eq!(pod_spec(&job).termination_grace_period_seconds, Some(86_400));
+    assert_eq!(find_annotation(&job, "piecework.dev/run-deadline"), Some("36h"));
 }
 
 #[test]
@@ -108,9 +211,10 @@ fn mistakes_in_items_show_the_right_spelling() {
         ("--each-line f -- e {=s/a/b/=}", "a", "--shell"),
         ("--each f=*.wav -- e {f}", "", "ls *.wav |"),
         ("--each-line f -- e", "a\0b", "add -0"),
-        ("--each-row f -- e", "a,b\n1,2\n3\n", "row 3 has 1"),
-        ("--each-row f -- e", "1,2\n", "only one row"),
-        ("--each-row f -- e", "a,b\n1,\"2\n3,4\n", "unclosed quote"),
+        ("--each f=*.wav,*.mp3 -- e {f}", "", "ls *.wav *.mp3 |"),
+        ("--each id=a,b, -- e {id}", "", "final comma"),
+        ("--array 1-19%5 -- e", "", "--array 1-19 -j 5"),
+        ("--array 08-10 -- e", "", "leading zeros"),
         (r#"--array 7 -- e {"opts":{}}"#, "", "{{}}"),
         ("--each-line f -- env bash -o errexit -uc => e {}", "a", "--shell -- 'e {}'"),
         ("--each-line f --shell -- sh -c 'e {}'", "a", "as an argument"),
@@ -118,8 +222,7 @@ fn mistakes_in_items_show_the_right_spelling() {
         ("--each-line f --shell -- cat <<E\n{}\nE", "a", "assign it first"),
         ("--each-line f --shell -- awk '/{}/'", "a/b", "ENVIRON"),
     ] {
-        let error = try_build(&format!("--image i {line}"), Some(input)).unwrap_err();
-        assert!(error.contains(expected), "{line}: {error}");
+        assert_refused(line, input, expected);
     }
 }
 
@@ -181,6 +284,8 @@ fn a_rebuilt_job_equals_one_that_was_given_all_options() {
             "--image i -e A=1 -e B=2 --gang 2 -- a",
         ),
         ("--image i --collect x -- a", "--collect y", "--image i --collect x --collect y -- a"),
+        ("--host --array 1-9 -- a", "-e A={}", "--host --array 1-9 -e A={} -- a"),
+        ("--host --array 1-9 -e A={} -- a", "-e A=1", "--host --array 1-9 -e A=1 -- a"),
         ("--host --shell -- a|b", "-- c|d", "--host --shell -- c|d"),
         ("--host --shell -- a|b", "-- c d", "--host -- c d"),
         ("--host --array 1-9 --max-fails 1 -- a", "--array 5-20", "--host --array 5-20 -- a"),

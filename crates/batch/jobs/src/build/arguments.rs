@@ -2,42 +2,67 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Container, EnvVar},
+};
 use piecework_batch_api::{
-    items::{PathPart, Placeholder},
+    items::{ItemIndexes, Parameters, PathPart, Placeholder},
     launcher,
 };
 use piecework_client::untyped::Failure;
 use piecework_explain::text::quote;
 
 use super::{
-    interpreters, script,
-    sources::{Column, Grid, ValueClass},
+    command::select_placeholder,
+    interpreters,
+    rerun::runs_items_separately,
+    script,
+    sources::{Column, Grid, Source, ValueClass},
     spec::CommandSpec,
-    template::{TemplateParser, Token},
+    template::{TemplateParser, Token, is_literal},
     transfer::find_command,
 };
 use crate::fields::escape;
 
-/// Returns the container's arguments, and the variables that it must declare by name.
+/// A command whose placeholders have become references.
+pub struct Translation {
+    pub arguments: Vec<String>,
+    /// The variables that the container must declare, by name.
+    pub variables: BTreeMap<String, Placeholder>,
+    /// The variables of `--env` that have a value. They must follow the others.
+    pub env: Vec<EnvVar>,
+}
+
+/// Translates the command and the values of `--env`.
 ///
 /// # Errors
 ///
 /// Fails if a placeholder is unknown or its value would run as code, and suggests another spelling.
-pub fn translate(
-    options: &CommandSpec,
-    grid: Option<&Grid>,
-) -> Result<(Vec<String>, BTreeMap<String, Placeholder>), Failure> {
+pub fn translate(options: &CommandSpec, grid: Option<&Grid>) -> Result<Translation, Failure> {
     reject_source_separators(options)?;
+    reject_unfilled_options(options, grid)?;
     let mut parser = build_parser(options, grid);
+    let mut env = Vec::new();
+    for (name, value) in &options.execution.env {
+        let tokens = parser.parse(value);
+        env.push((name, tokens.map_err(|error| Failure::usage(format!("--env {name}: {error}")))?));
+    }
+    // A `{}` in the command is no reason to doubt the JSON in a variable.
+    let has_json_in_env = std::mem::take(&mut parser.has_empty_object);
+    let is_env_ambiguous = std::mem::take(&mut parser.has_bare_placeholder) && has_json_in_env;
+    let env_tokens = || env.iter().flat_map(|(_, tokens)| tokens);
     let script = [options.command.join(" ")];
     let texts = if options.shell { &script[..] } else { &options.command[..] };
     let mut words: Vec<Vec<Token>> =
         texts.iter().map(|text| parser.parse(text)).collect::<Result<_, _>>()?;
     let all_values = parser.select_all(PathPart::Whole);
     let input_variable = Placeholder::INPUT.variable();
-    let has_placeholder = !words.iter().flatten().all(is_literal);
-    if parser.has_empty_object && (parser.has_bare_placeholder || !has_placeholder) {
+    let has_placeholder = !words.iter().flatten().chain(env_tokens()).all(is_literal);
+    if is_env_ambiguous
+        || (parser.has_empty_object && parser.has_bare_placeholder)
+        || ((parser.has_empty_object || has_json_in_env) && !has_placeholder)
+    {
         return Err(Failure::usage(
             "{} in JSON is ambiguous; write {1} for the item's value, or {{}} for an empty object",
         ));
@@ -59,9 +84,12 @@ pub fn translate(
             words.push(all_values.clone());
         }
     }
+    if let Some(grid) = grid {
+        grid.check_headers(|name| parser.has_used(name))?;
+    }
 
     let mut variables = BTreeMap::new();
-    for token in words.iter().flatten().chain(&all_values) {
+    for token in words.iter().flatten().chain(env_tokens()).chain(&all_values) {
         if let Token::Value(placeholder, _) = *token {
             variables.extend([placeholder, Placeholder::Index].map(|used| (used.variable(), used)));
         }
@@ -86,7 +114,55 @@ pub fn translate(
     }
     let arguments =
         if options.shell { format_script(&words, options) } else { format_words(&words, texts) };
-    Ok((arguments?, variables))
+    let env = env.iter().map(|(name, tokens)| build_variable(name, tokens)).collect();
+    Ok(Translation { arguments: arguments?, variables, env })
+}
+
+fn build_variable(name: &str, tokens: &[Token]) -> EnvVar {
+    let name = name.to_owned();
+    match tokens {
+        // The launcher on Kubernetes fills only this form.
+        [Token::Value(placeholder, _)] => {
+            EnvVar { name, value: None, value_from: Some(select_placeholder(*placeholder)) }
+        }
+        _ => EnvVar { name, value: Some(format_word(tokens)), value_from: None },
+    }
+}
+
+/// Fails if an option that is the same for all items has a placeholder.
+fn reject_unfilled_options(options: &CommandSpec, grid: Option<&Grid>) -> Result<(), Failure> {
+    let mut texts = Vec::from_iter(options.workdir.iter().map(|path| ("--workdir", path)));
+    texts.extend(options.policies.on_failure.iter().map(|script| ("--on-failure", script)));
+    texts.extend(options.policies.webhook.iter().map(|url| ("--webhook", url)));
+    for mount in &options.mount {
+        texts.extend([("--mount", &mount.source), ("--mount", &mount.destination)]);
+    }
+    for source in &options.sources {
+        if let Source::Values { values, .. } = source {
+            texts.extend(values.iter().map(|value| ("--each", value)));
+        }
+    }
+    let mut parser = build_parser(options, grid);
+    match texts.into_iter().find(|(_, text)| parser.finds_placeholder(text)) {
+        Some((flag, text)) => Err(refuse_unfilled(flag, text)),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn refuse_unfilled(flag: &str, text: &str) -> Failure {
+    Failure::usage(format!(
+        "{flag} cannot fill the placeholder in {text:?}; move it to the command or to --env, or \
+         keep it as text by choosing another placeholder with -I"
+    ))
+}
+
+/// Returns whether `text` would have a placeholder in the command of `job`.
+pub(super) fn has_placeholder_for(job: &Job, text: &str) -> bool {
+    let Ok(options) = CommandSpec::from_job(job) else { return false };
+    let options = CommandSpec { sources: vec![Source::Array(ItemIndexes::default())], ..options };
+    let parameters = Parameters::from_job(job);
+    let grid = (!parameters.names().is_empty()).then(|| Grid::from_lines(&parameters, &[]));
+    runs_items_separately(job) && build_parser(&options, grid.as_ref()).finds_placeholder(text)
 }
 
 /// Returns whether the command has a placeholder for the values of `grid`.
@@ -121,7 +197,10 @@ fn build_parser<'a>(options: &'a CommandSpec, grid: Option<&Grid>) -> TemplatePa
     };
     let columns = match grid {
         Some(grid) => grid.columns().cloned().collect(),
-        None => vec![Column { name: None, class: ValueClass::Index }; options.sources.len()],
+        None => {
+            let index = Column { name: None, class: ValueClass::Index, is_spare: false };
+            vec![index; options.sources.len()]
+        }
     };
     let replace = options.replace.as_deref().filter(|text| !text.is_empty());
     TemplateParser {
@@ -131,6 +210,8 @@ fn build_parser<'a>(options: &'a CommandSpec, grid: Option<&Grid>) -> TemplatePa
         suspicion: None,
         has_empty_object: false,
         has_bare_placeholder: false,
+        used_names: Vec::new(),
+        origin_of_names: grid.map(Grid::describe_headers).unwrap_or_default(),
     }
 }
 
@@ -167,10 +248,6 @@ fn reject_entrypoint_script(words: &[Vec<Token>], texts: &[String]) -> Result<()
     Ok(())
 }
 
-fn is_literal(token: &Token) -> bool {
-    matches!(token, Token::Literal(_))
-}
-
 /// Returns whether one word looks like a whole command line, such as `'gzip {}'`. The later check
 /// that the program exists skips a name with a placeholder, so it would miss this mistake.
 fn is_command_line(word: &[Token]) -> bool {
@@ -179,28 +256,35 @@ fn is_command_line(word: &[Token]) -> bool {
 
 fn format_script(words: &[Vec<Token>], options: &CommandSpec) -> Result<Vec<String>, Failure> {
     let tokens: Vec<Token> = words.join(&Token::Separator);
-    if !tokens.iter().any(|token| matches!(token, Token::Literal(c) if !c.is_whitespace())) {
-        return Err(Failure::usage(
-            "--shell needs a script after --; to run each value as a command, remove --shell and \
-             use -- sh -c {}",
-        ));
-    }
-    let text = script::write(&tokens)?;
+    let is_text = |token: &Token| matches!(token, Token::Literal(c) if !c.is_whitespace());
+    let text = match tokens[..] {
+        // The value is the script. One that was appended to an empty script has a separator.
+        [Token::Value(_, class)] if class > ValueClass::Index => format_word(&tokens),
+        _ if tokens.iter().any(is_text) => escape(&script::write(&tokens)?),
+        _ => {
+            return Err(Failure::usage(
+                "--shell needs a script after --; to run each value as a command, use one \
+                 placeholder for one value, as in --shell -- {1}",
+            ));
+        }
+    };
     let shell = if options.host { script::BASH } else { script::BASH_OR_SH };
-    Ok(shell.iter().copied().chain([text.as_str()]).map(escape).collect())
+    Ok(shell.iter().copied().map(escape).chain([text]).collect())
 }
 
-/// Writes `$(VARIABLE)` references, which the node expands once. `texts` are the words as typed.
+/// Writes `$(VARIABLE)` references, which the node expands once.
+fn format_word(tokens: &[Token]) -> String {
+    String::from_iter(tokens.iter().map(|token| match token {
+        Token::Literal(character) => escape(&character.to_string()),
+        Token::Value(placeholder, _) => format!("$({})", placeholder.variable()),
+        Token::Separator => " ".to_owned(),
+    }))
+}
+
+/// Formats the arguments of a program. `texts` are the words as typed.
 fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, Failure> {
     let is_input =
         |token: &Token| matches!(token, Token::Value(_, class) if *class > ValueClass::Index);
-    let format_word = |tokens: &[Token]| {
-        String::from_iter(tokens.iter().map(|token| match token {
-            Token::Literal(character) => escape(&character.to_string()),
-            Token::Value(placeholder, _) => format!("$({})", placeholder.variable()),
-            Token::Separator => " ".to_owned(),
-        }))
-    };
     let mut arguments = Vec::new();
     for (number, word) in words.iter().enumerate() {
         let has_text = word.iter().any(|token| matches!(token, Token::Value(_, ValueClass::Text)));

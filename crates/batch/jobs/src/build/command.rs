@@ -22,13 +22,16 @@ use piecework_batch_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
-    arguments, cpus, execution, files, gang, notice,
+    arguments::{self, Translation},
+    cpus, execution, files, gang, notice,
     sources::{Grid, Source, format_flags},
     spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path},
     validate::validate,
 };
 use crate::{
-    access::{add_reference, job_spec_mut, pod_spec_mut, select_field, set_annotation},
+    access::{
+        add_reference, job_spec_mut, main_container_mut, pod_spec_mut, select_field, set_annotation,
+    },
     caller::{Caller, UnixUser},
     fields::{
         HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL, MANAGER, find_inputs, is_single_command,
@@ -53,7 +56,8 @@ pub fn build(
     caller: &Caller,
     random: [u8; 5],
 ) -> Result<(Vec<ConfigMap>, Job), Failure> {
-    let pod = build_pod_spec(options, grid, caller)?;
+    let translation = arguments::translate(options, grid)?;
+    let pod = build_pod_spec(options, grid, &translation, caller)?;
     let generate_name = || names::generate(&derive_name_prefix(options), random);
     let name = options.name.clone().unwrap_or_else(generate_name);
     let mut job = Job {
@@ -116,6 +120,9 @@ pub fn build(
         ..options.execution.clone()
     };
     execution::apply(&mut job, &execution, caller.cpus)?;
+    for variable in translation.env {
+        execution::replace_variable(main_container_mut(&mut job), variable);
+    }
     execution::apply_default_batches(&mut job, options);
     if options.takes_default_cpu() {
         cpus::request_default(&mut job);
@@ -243,6 +250,7 @@ fn derive_name_prefix(options: &CommandSpec) -> String {
 fn build_pod_spec(
     options: &CommandSpec,
     grid: Option<&Grid>,
+    translation: &Translation,
     caller: &Caller,
 ) -> Result<PodSpec, Failure> {
     let mut pod = PodSpec {
@@ -250,7 +258,7 @@ fn build_pod_spec(
         termination_grace_period_seconds: Some(GRACE_PERIOD_SECONDS),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
-        containers: vec![build_container(options, grid)?],
+        containers: vec![build_container(options, grid, translation)?],
         ..PodSpec::default()
     };
     let directory = caller.directory.as_ref().and_then(|path| path.to_str());
@@ -319,7 +327,11 @@ pub(super) fn add_volume(pod: &mut PodSpec, volume: Volume, path: &str, is_read_
     pod.volumes.get_or_insert_default().push(volume);
 }
 
-fn build_container(options: &CommandSpec, grid: Option<&Grid>) -> Result<Container, Failure> {
+fn build_container(
+    options: &CommandSpec,
+    grid: Option<&Grid>,
+    translation: &Translation,
+) -> Result<Container, Failure> {
     let image = match &options.image {
         Some(image) => image.as_str(),
         None if !options.host => {
@@ -339,14 +351,13 @@ fn build_container(options: &CommandSpec, grid: Option<&Grid>) -> Result<Contain
         image_pull_policy: Some("IfNotPresent".into()),
         ..Container::default()
     };
-    let (words, variables) = arguments::translate(options, grid)?;
-    if !words.is_empty() {
+    if !translation.arguments.is_empty() {
         let uses_entrypoint = options.keep_entrypoint || options.command.is_empty();
         let field = if uses_entrypoint { &mut container.args } else { &mut container.command };
-        *field = Some(words);
+        *field = Some(translation.arguments.clone());
     }
-    for (variable, placeholder) in variables {
-        add_reference(&mut container, &variable, select_placeholder(placeholder));
+    for (variable, placeholder) in &translation.variables {
+        add_reference(&mut container, variable, select_placeholder(*placeholder));
     }
     if grid.is_some_and(Grid::has_raw_bytes) {
         let name = raw_bytes::VARIABLE.to_owned();

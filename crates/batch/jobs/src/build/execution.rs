@@ -186,12 +186,16 @@ fn apply_to_container(container: &mut Container, options: &ExecutionSpec, caller
     });
     let passed = options.passed_env.iter().map(|name| passed_variables::build_reference(name));
     for variable in literal.chain(passed) {
-        let variables = container.env.get_or_insert_default();
-        // Replace in place, because later variables can refer to it.
-        match variables.iter_mut().rfind(|other| other.name == variable.name) {
-            Some(existing) => *existing = variable,
-            None => variables.push(variable),
-        }
+        replace_variable(container, variable);
+    }
+}
+
+/// Adds a variable. An existing one keeps its place, because later variables can refer to it.
+pub(super) fn replace_variable(container: &mut Container, variable: EnvVar) {
+    let variables = container.env.get_or_insert_default();
+    match variables.iter_mut().rfind(|other| other.name == variable.name) {
+        Some(existing) => *existing = variable,
+        None => variables.push(variable),
     }
 }
 

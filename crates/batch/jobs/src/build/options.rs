@@ -14,7 +14,10 @@ use piecework_client::untyped::Failure;
 use piecework_explain::text::{quote, shorten};
 use serde_json::{Map, Value};
 
-use super::spec::CommandSpec;
+use super::{
+    arguments::{has_placeholder_for, refuse_unfilled},
+    spec::CommandSpec,
+};
 use crate::{
     access::{find_annotation, remove_annotations, set_annotation},
     fields::{is_command_job, uses_host},
@@ -50,10 +53,21 @@ impl CommandSpec {
     }
 
     /// Adds the arguments of `--set` to the options of `job`, if it has any.
-    pub fn record_set(job: &mut Job, set: Vec<String>) {
+    ///
+    /// # Errors
+    ///
+    /// Fails if one has a placeholder.
+    pub fn record_set(job: &mut Job, set: Vec<String>) -> Result<(), Failure> {
+        // As a whole value, `{}` is an empty JSON object.
+        let has_placeholder =
+            |text: &&String| has_placeholder_for(job, text.trim_end_matches("={}"));
+        if let Some(text) = set.iter().find(has_placeholder) {
+            return Err(refuse_unfilled("--set", text));
+        }
         if let Ok(options) = Self::from_job(job) {
             Self { set, ..options }.record(job);
         }
+        Ok(())
     }
 
     /// Writes these options to `job`, together with the command line that lists show.

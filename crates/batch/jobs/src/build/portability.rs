@@ -41,7 +41,10 @@ use crate::{
         find_annotation, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
         pod_spec, pod_spec_mut, remove_annotations,
     },
-    fields::{find_inputs, has_retries, has_terminal, is_command_job, reads_stdin, uses_host},
+    fields::{
+        find_inputs, has_retries, has_terminal, is_command_job, reads_stdin, refers_to_item,
+        uses_host,
+    },
     limits::{MAX_LAUNCHER_CHUNKS, MAX_LAUNCHER_INDEXES_BYTES},
 };
 
@@ -222,9 +225,14 @@ fn build_eviction_policy() -> PodFailurePolicy {
     PodFailurePolicy { rules: vec![rule] }
 }
 
+/// Returns whether the items are more than their completion indexes.
+fn has_own_items(job: &Job) -> bool {
+    ITEM_ANNOTATIONS.iter().any(|key| find_annotation(job, key).is_some())
+}
+
 fn plan_launcher(job: &Job) -> Option<Launcher> {
-    let is_needed = ITEM_ANNOTATIONS.iter().any(|key| find_annotation(job, key).is_some())
-        || find_variable(main_container(job), CHECKSUM_VARIABLE).is_some();
+    let is_needed =
+        has_own_items(job) || find_variable(main_container(job), CHECKSUM_VARIABLE).is_some();
     (is_needed && is_command_job(job) && find_bucket(job).is_none()).then(|| Launcher {
         indexes: ItemIndexes::from_job(job).unwrap_or_default(),
         inputs: find_inputs(job),
@@ -261,6 +269,8 @@ fn find_launcher_obstacle(job: &Job, sources: &[Source], launcher: &Launcher) ->
         None if sources.is_empty() => "the items of this Job".to_owned(),
         None => format_flags(sources),
     };
+    // The kubelet expands a variable before the launcher has found the item's values.
+    let template = main_container(job).env.iter().flatten().find(|each| refers_to_item(each));
     let problem = if main_container(job).command.is_none() {
         "without a command after -- that replaces the entrypoint".to_owned()
     } else if pod_spec(job).containers.len() > 1 {
@@ -269,6 +279,10 @@ fn find_launcher_obstacle(job: &Job, sources: &[Source], launcher: &Launcher) ->
         format!("with more than {} MiB of input", (MAX_LAUNCHER_CHUNKS * MAX_CHUNK_BYTES) >> 20)
     } else if launcher.indexes.to_string().len() > MAX_LAUNCHER_INDEXES_BYTES {
         format!("with a list of indexes longer than {} KiB", MAX_LAUNCHER_INDEXES_BYTES >> 10)
+    } else if let Some(EnvVar { name, .. }) = template.filter(|_| has_own_items(job)) {
+        return Some(format!(
+            "text around a placeholder in --env {name} (put `env {name}=VALUE` before the program)"
+        ));
     } else {
         let name = script::find_unportable_variable(main_container(job))?;
         return Some(format!("--env {name} (`sh` may drop such a name)"));

@@ -4,8 +4,11 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_batch_api::items::{InputChunk, ItemIndexes, Placeholder, raw_bytes};
 use piecework_client::untyped::Failure;
 
-use super::script;
-use crate::{access::main_container, fields::find_inputs};
+use super::{script, spec::CommandSpec};
+use crate::{
+    access::main_container,
+    fields::{find_inputs, refers_to_item},
+};
 
 /// Passes the command of each item to `print`, in order. `chunks` hold the Job's input lines.
 pub fn print_commands(
@@ -13,7 +16,19 @@ pub fn print_commands(
     chunks: &[ConfigMap],
     print: &mut dyn FnMut(String) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    visit_commands(job, chunks, &mut |words, values| print(format_command(words, values)))
+    let env = CommandSpec::from_job(job).unwrap_or_default().execution.env;
+    visit_commands(job, chunks, &mut |words, values| {
+        let (own, others): (Vec<_>, Vec<_>) =
+            values.iter().cloned().partition(|(name, _)| env.iter().any(|(own, _)| own == name));
+        let command = format_command(words, &others);
+        let own = own.iter().map(|(name, value)| format!("{name}={}", quote(value)));
+        let own = Vec::from_iter(own).join(" ");
+        print(match script::find_in_command(words) {
+            _ if own.is_empty() => command,
+            Some(_) => format!("export {own}; {command}"),
+            None => format!("env {own} {command}"),
+        })
+    })
 }
 
 /// Passes each item's arguments, and the variables that hold its values, to `visit`.
@@ -28,6 +43,9 @@ pub(crate) fn visit_commands(
         let field = variable.value_from.as_ref()?.field_ref.as_ref()?;
         Some((variable.name.as_str(), Placeholder::from_field_path(&field.field_path)?))
     }));
+    let templates = container.env.iter().flatten().filter(|variable| refers_to_item(variable));
+    let (names, templates): (Vec<_>, Vec<_>) =
+        templates.filter_map(|each| Some((each.name.as_str(), each.value.clone()?))).unzip();
     let inputs = find_inputs(job);
     let items = ItemIndexes::from_job(job).unwrap_or_else(|| ItemIndexes::from_count(1));
     let mut chunk: Option<InputChunk> = None;
@@ -48,7 +66,11 @@ pub(crate) fn visit_commands(
         let values = variables
             .iter()
             .filter_map(|(name, placeholder)| Some((*name, placeholder.evaluate(index, line)?)));
-        let values = Vec::from_iter(values);
+        let mut values = Vec::from_iter(values);
+        if !templates.is_empty() {
+            let filled = expand_words(&templates, &values);
+            values.extend(names.iter().copied().zip(filled));
+        }
         visit(&expand_words(&words, &values), &values)?;
     }
     Ok(())

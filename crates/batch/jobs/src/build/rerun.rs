@@ -31,6 +31,7 @@ use piecework_client::untyped::Failure;
 use piecework_snapshot::relocation::Relocation;
 
 use super::{
+    arguments::has_placeholder_for,
     command,
     cpus::{self, Cpus},
     execution, files, gang, portability,
@@ -87,16 +88,26 @@ pub fn needs_rebuild(earlier: &Job, changes: &CommandSpec) -> bool {
     let CommandSpec { name, image, upload, is_queued, execution, policies, .. } = changes.clone();
     let image = image.filter(|_| !uses_host(earlier));
     let upload = upload.filter(|_| uses_work_directory(earlier));
-    *changes
-        != CommandSpec {
-            name,
-            image,
-            upload,
-            is_queued,
-            execution,
-            policies,
-            ..CommandSpec::default()
-        }
+    // Placeholders in variables also decide whether the values are appended to the command.
+    let recorded = CommandSpec::from_job(earlier).unwrap_or_default().execution.env;
+    let replaced =
+        recorded.iter().filter(|(name, _)| execution.list_variables().any(|new| new == name));
+    let has_template = replaced.chain(&execution.env).any(|(_, value)| {
+        // The second form finds an escaped placeholder, whose braces the builder must halve.
+        has_placeholder_for(earlier, value)
+            || has_placeholder_for(earlier, &value.replace("{{", "{"))
+    });
+    has_template
+        || *changes
+            != CommandSpec {
+                name,
+                image,
+                upload,
+                is_queued,
+                execution,
+                policies,
+                ..CommandSpec::default()
+            }
 }
 
 /// What a rerun is made from. The resulting Job has all items of the sweep. The caller then selects

@@ -12,6 +12,9 @@ const KEYWORDS: [&str; 12] = [
 ];
 /// The current value in a Go template.
 const GO_TEMPLATE_DOT: &str = "{{.}}";
+const MODIFIER_CHARACTERS: [char; 2] = ['.', '/'];
+/// A shorter name is too easily one letter away from an unrelated word.
+const MIN_MISSPELLED_BYTES: usize = 6;
 
 /// A part of a word.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -55,6 +58,10 @@ pub(super) struct TemplateParser<'a> {
     pub has_empty_object: bool,
     /// Whether `{}` has been taken for a placeholder.
     pub has_bare_placeholder: bool,
+    /// The placeholders that were not positions, without their braces and modifiers.
+    pub used_names: Vec<String>,
+    /// Follows the error about an unknown name, to show where the known ones come from.
+    pub origin_of_names: String,
 }
 
 impl TemplateParser<'_> {
@@ -79,10 +86,20 @@ impl TemplateParser<'_> {
         Ok(tokens)
     }
 
+    /// Returns whether `text` has a placeholder, or something that was meant as one.
+    pub fn finds_placeholder(&mut self, text: &str) -> bool {
+        !self.parse(text).is_ok_and(|tokens| tokens.iter().all(is_literal))
+    }
+
+    /// Returns whether a parsed placeholder has selected a column by this name.
+    pub fn has_used(&self, name: &str) -> bool {
+        self.used_names.iter().any(|used| used == name.trim_end_matches(MODIFIER_CHARACTERS))
+    }
+
     /// Returns the tokens for all values of an item.
     pub fn select_all(&self, part: PathPart) -> Vec<Token> {
-        let tokens =
-            (0..self.columns.len()).flat_map(|n| [Token::Separator, self.select_one(n, part)]);
+        let columns = (0..self.columns.len()).filter(|n| !self.columns[*n].is_spare);
+        let tokens = columns.flat_map(|n| [Token::Separator, self.select_one(n, part)]);
         tokens.skip(1).collect()
     }
 
@@ -96,16 +113,25 @@ impl TemplateParser<'_> {
         before: &str,
         rest: &str,
     ) -> Result<Option<(Vec<Token>, usize)>, Failure> {
-        let Some((body, after)) = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'))
-        else {
-            return Ok(None);
+        let Some(opened) = rest.strip_prefix('{') else { return Ok(None) };
+        let Some((body, after)) = opened.split_once('}') else {
+            let start = format!("{} ", opened.to_lowercase());
+            return match self.iter_names().find(|name| name.to_lowercase().starts_with(&start)) {
+                Some(name) => Err(Failure::usage(format!(
+                    "your shell has split {{{name}}} at its space; put the word in quotes"
+                ))),
+                None => Ok(None),
+            };
         };
         if let Some(inner) = body.strip_prefix('{') {
             if !after.starts_with('}') || inner.contains('{') {
                 return Ok(None);
             }
             let doubled = &rest[..inner.len() + 4];
-            let is_escape = doubled != GO_TEMPLATE_DOT && self.resolve(inner) != Ok(None);
+            // With spaces, as in `{{ name }}`, the braces belong to a template language.
+            let is_near_miss = !inner.starts_with(' ') && self.find_near_miss(inner).is_some();
+            let is_escape =
+                doubled != GO_TEMPLATE_DOT && (is_near_miss || self.resolve(inner) != Ok(None));
             let text = if is_escape { &doubled[1..doubled.len() - 1] } else { doubled };
             return Ok(Some((text.chars().map(Token::Literal).collect(), doubled.len())));
         }
@@ -128,19 +154,41 @@ impl TemplateParser<'_> {
                 "{{{body}}} is ambiguous here; write {{{{{body}}}}} to pass it on as text, or use \
                  {{}} or a name for the value"
             ))),
-            Ok(Some(tokens)) => Ok(Some((tokens, body.len() + 2))),
+            Ok(Some(tokens)) => {
+                let name = body.trim_end_matches(MODIFIER_CHARACTERS);
+                if self.find_position(name).is_none() {
+                    self.used_names.push(name.into());
+                }
+                Ok(Some((tokens, body.len() + 2)))
+            }
             _ if is_count || is_foreign_syntax(before) => Ok(None),
             Ok(None) => {
-                if is_name(body) && !before.contains(['(', '"', '\'']) {
+                if let Some(name) = self.find_near_miss(body) {
+                    let escape = match body.starts_with(' ') {
+                        true => "choose another placeholder with -I".into(),
+                        false => format!("write {{{{{body}}}}} to pass it on as text"),
+                    };
+                    return Err(Failure::usage(format!(
+                        "{{{body}}} is not a placeholder; write {{{name}}} for the value, or \
+                         {escape}"
+                    )));
+                }
+                let suffix = body.trim_start_matches(char::is_numeric);
+                let is_formatted = suffix.starts_with([':', '%']) && is_format(suffix);
+                if (is_name(body) || is_formatted) && !before.contains(['(', '"', '\'']) {
                     self.suspicion = Some(format!(
                         "{{{body}}} is not a placeholder; write {{}} where the item's value belongs"
                     ));
                 }
                 Ok(None)
             }
-            Err(problem) => Err(Failure::usage(format!(
-                "{{{body}}} {problem}, or write {{{{{body}}}}} to pass it on as text"
-            ))),
+            Err(problem) => {
+                let is_unknown = matches!(problem, PlaceholderError::UnknownValue { .. });
+                let origin = if is_unknown { self.origin_of_names.as_str() } else { "" };
+                Err(Failure::usage(format!(
+                    "{{{body}}} {problem}, or write {{{{{body}}}}} to pass it on as text{origin}"
+                )))
+            }
         }
     }
 
@@ -160,8 +208,8 @@ impl TemplateParser<'_> {
                 None => self.select_all(part),
             }));
         }
-        let name = body.trim_end_matches(['.', '/']);
-        let has_names = self.columns.iter().any(|column| column.name.is_some());
+        let name = body.trim_end_matches(MODIFIER_CHARACTERS);
+        let has_names = self.iter_names().next().is_some();
         let is_perl = body.trim_start_matches(char::is_numeric).starts_with('=');
         Err(match body {
             "#" => return Ok(Some(vec![Token::Value(Placeholder::Index, ValueClass::Index)])),
@@ -178,9 +226,37 @@ impl TemplateParser<'_> {
     }
 
     fn find_column(&self, name: &str) -> Option<usize> {
-        let named = self.columns.iter().position(|column| column.name.as_deref() == Some(name));
-        let numbered = name.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-        named.or(numbered.filter(|column| *column < self.columns.len()))
+        let named = || self.columns.iter().position(|column| column.name.as_deref() == Some(name));
+        self.find_position(name).or_else(named)
+    }
+
+    fn find_position(&self, name: &str) -> Option<usize> {
+        name.parse::<usize>().ok()?.checked_sub(1).filter(|column| *column < self.columns.len())
+    }
+
+    fn iter_names(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().filter_map(|column| column.name.as_deref())
+    }
+
+    /// Returns the name that `body` has in another spelling, or with a format after it.
+    fn find_near_miss(&self, body: &str) -> Option<&str> {
+        let simplify = |text: &str| {
+            text.trim_end_matches(MODIFIER_CHARACTERS).to_lowercase().replace([' ', '_', '-'], "")
+        };
+        // This leaves out JSON, JSONPath's `{.name}`, awk's `{n--}` and sed's `{s/a/b/}`.
+        if !body.trim_start().starts_with(char::is_alphanumeric)
+            || body.ends_with('-')
+            || body.starts_with("s/")
+        {
+            return None;
+        }
+        let simple = simplify(body);
+        self.iter_names().find(|name| {
+            let name = simplify(name);
+            let typos = usize::from(name.len() >= MIN_MISSPELLED_BYTES);
+            strsim::osa_distance(&simple, &name) <= typos
+                || (!body.contains(": ") && simple.strip_prefix(&name).is_some_and(is_format))
+        })
     }
 
     fn format_choices(&self) -> String {
@@ -190,6 +266,19 @@ impl TemplateParser<'_> {
         });
         Vec::from_iter(choices).join(" ")
     }
+}
+
+pub(super) fn is_literal(token: &Token) -> bool {
+    matches!(token, Token::Literal(_))
+}
+
+/// Recognizes what Python and shells put after a name, as in `{n:03d}` and `{f%.gz}`. The code of
+/// awk and jq, such as `{n%=2}` and `{id:.name}`, does not count.
+fn is_format(text: &str) -> bool {
+    let is_field = text.strip_prefix(":.").is_some_and(|rest| !rest.starts_with(char::is_numeric));
+    text.starts_with([':', '%', '#', '!', '/'])
+        && !text.contains([' ', '"', '\'', '$', '=', ',', ';', '(', '{', '['])
+        && !is_field
 }
 
 fn is_name(text: &str) -> bool {

@@ -40,7 +40,7 @@ use crate::{
         spec::{CommandSpec, ExecutionSpec, PolicySpec},
     },
     caller::Caller,
-    fields::{uses_here, uses_host, uses_upload},
+    fields::{escape, uses_here, uses_host, uses_upload},
     sweep::Sweep,
 };
 
@@ -236,6 +236,16 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     });
     let mut descriptions =
         Vec::from_iter(old.list_differences(&new).iter().map(|flag| format!("{flag} has changed")));
+    for (name, value) in new.execution.env.iter().filter(|each| old.execution.env.contains(each)) {
+        let is_text = |job: &Job| {
+            let variable = find_variable(main_container(job), name);
+            variable.is_some_and(|variable| variable.value == Some(escape(value)))
+        };
+        // Earlier releases passed on a placeholder as text.
+        if is_text(earlier) && !is_text(job) {
+            descriptions.push(format!("--env {name} has changed"));
+        }
+    }
     let mut commands = [&old, &new].map(CommandSpec::quote_command);
     // kubectl can create an edited copy that still has the options.
     if descriptions.is_empty()

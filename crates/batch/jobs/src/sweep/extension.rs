@@ -288,7 +288,9 @@ impl Sweep {
         if has_moved {
             offset += u64::from(find_inputs(&self.newest.job).map_or(0, |all| all.line_count()));
         }
-        let command = CommandSpec::from_job(job).unwrap_or_default().command.concat();
+        let options = CommandSpec::from_job(job).unwrap_or_default();
+        let values = options.execution.env.into_iter().map(|(_, value)| value);
+        let command = String::from_iter(options.command.into_iter().chain(values));
         let spellings = ["{#}", COMPLETION_INDEX_VARIABLE, &Placeholder::Index.variable()];
         if let Some(spelling) = spellings.iter().find(|text| offset > 0 && command.contains(**text))
         {

@@ -66,7 +66,9 @@ impl Check<'_> {
         self.report_notes(&adapt::overrides::apply(all, &self.options.overrides)?);
         if !self.options.overrides.is_empty() {
             let set = self.options.overrides.iter().map(FieldOverride::format_change).collect();
-            workload.edit_command(|job| CommandSpec::record_set(job, set))?;
+            let mut recorded = Ok(());
+            workload.edit_command(|job| recorded = CommandSpec::record_set(job, set))?;
+            recorded?;
         }
         self.report_notes(&adapt::supply(&mut workload.documents, self.options, self.namespace)?);
         Ok(())

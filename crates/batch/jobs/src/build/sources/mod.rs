@@ -2,15 +2,21 @@
 //!
 //! A value that cannot be passed as an argument rejects the whole input.
 
+mod parse;
+mod rows;
+#[cfg(test)]
+mod tests;
+
 use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, Read},
 };
 
-use piecework_batch_api::items::{ItemIndexes, MAX_LINE_BYTES, Parameters, raw_bytes};
+use piecework_batch_api::items::{ItemIndexes, Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
 
+use self::parse::{InputError, parse_list, parse_table};
 use crate::limits::MAX_INPUT_BYTES;
 
 /// The quotes and the comma around a value in an input line.
@@ -20,16 +26,26 @@ const VALUE_OVERHEAD_BYTES: usize = 3;
 #[derive(Debug, Clone, PartialEq)]
 pub enum Source {
     Array(ItemIndexes),
-    Values { name: String, values: Vec<String> },
-    Lines { file: String, is_null_separated: bool },
-    Rows { file: String },
+    Values {
+        name: String,
+        values: Vec<String>,
+    },
+    Lines {
+        file: String,
+        is_null_separated: bool,
+    },
+    /// `has_header` is set by `--header` and `--no-header`.
+    Rows {
+        file: String,
+        has_header: Option<bool>,
+    },
 }
 
 impl Source {
     /// Returns the file that lists the items, if there is one. `-` is standard input.
     pub(crate) fn find_file(&self) -> Option<&str> {
         match self {
-            Self::Lines { file, .. } | Self::Rows { file } => Some(file),
+            Self::Lines { file, .. } | Self::Rows { file, .. } => Some(file),
             Self::Array(_) | Self::Values { .. } => None,
         }
     }
@@ -84,39 +100,25 @@ pub(super) struct Column {
     /// The name that the user gave it.
     pub name: Option<String>,
     pub class: ValueClass,
+    /// Whether it only comes from a separator at the end of each row, so that `{}` leaves it out.
+    pub is_spare: bool,
 }
 
-/// Why the file of `--each-line` or `--each-row` cannot be used. Lines and rows count from 1.
-#[derive(Debug, thiserror::Error)]
-enum InputError {
-    #[error(transparent)]
-    Read(#[from] io::Error),
-    #[error(transparent)]
-    Csv(#[from] csv::Error),
-    #[error("line {0} contains a NUL byte; add -0 if it separates items")]
-    NulInLine(u64),
-    #[error(
-        "line {0} is longer than {MAX_LINE_BYTES} bytes; put the data into a file and list the \
-         file's name"
-    )]
-    LongLine(u64),
-    #[error("the table contains a NUL byte; save it as CSV in UTF-8")]
-    NulInTable,
-    #[error("the table has only one row; give it a header and at least one item")]
-    SingleRow,
-    #[error("row {0} has an unclosed quote; write a quote as \"\"\"\"")]
-    UnclosedQuote(u64),
-    #[error(
-        "row {number} has {actual} fields but the header has {expected}; give it one value for \
-         each column, and quote values that contain the separator, as in \"a,b\""
-    )]
-    FieldCount { number: u64, actual: usize, expected: usize },
+/// The line of a table that was taken for its header.
+#[derive(Debug)]
+struct Header {
+    file: String,
+    /// Its number and text.
+    line: String,
+    /// Whether the user has passed `--header`.
+    is_certain: bool,
 }
 
 /// The rows of one source.
 #[derive(Debug, Default)]
 struct Table {
     columns: Vec<Column>,
+    header: Option<Header>,
     /// All values, row by row.
     text: String,
     /// The offset in `text` at which each value ends.
@@ -125,7 +127,8 @@ struct Table {
 
 impl Table {
     fn new(names: impl IntoIterator<Item = Option<String>>) -> Self {
-        let columns = names.into_iter().map(|name| Column { name, class: ValueClass::Integer });
+        let build = |name| Column { name, class: ValueClass::Integer, is_spare: false };
+        let columns = names.into_iter().map(build);
         Self { columns: columns.collect(), ..Self::default() }
     }
 
@@ -139,6 +142,19 @@ impl Table {
         *class = ValueClass::classify(value).max(*class);
         self.text.push_str(value);
         self.ends.push(self.text.len());
+    }
+
+    /// Marks the last columns if they have neither a name from the user nor any value.
+    fn mark_spare_columns(&mut self) {
+        let width = self.columns.len();
+        for (number, column) in self.columns.iter_mut().enumerate().skip(1).rev() {
+            let is_named = column.name.as_ref().is_some_and(|name| *name != name_input(number));
+            let mut cells = (number..self.ends.len()).step_by(width);
+            if is_named || cells.any(|cell| self.ends[cell] > self.ends[cell - 1]) {
+                break;
+            }
+            column.is_spare = true;
+        }
     }
 
     fn count_rows(&self) -> usize {
@@ -184,7 +200,10 @@ impl Grid {
         let names = grid.list_names();
         if let Some(number) = (0..names.len()).find(|n| names[..*n].contains(&names[*n])) {
             let name = &names[number];
-            return Err(Failure::usage(format!("two parameters are named {name:?}; rename one")));
+            let headers = grid.describe_headers();
+            return Err(Failure::usage(format!(
+                "two parameters are named {name:?}; rename one{headers}"
+            )));
         }
         let row_bytes = grid.tables.iter().map(|table| {
             (table.text.len() + table.ends.len() * VALUE_OVERHEAD_BYTES) / table.count_rows().max(1)
@@ -219,7 +238,44 @@ impl Grid {
                 column.class = ValueClass::Index;
             }
         }
+        table.mark_spare_columns();
         Self { tables: vec![table] }
+    }
+
+    /// Returns a further line of an error for each table, which shows where its names come from.
+    pub(super) fn describe_headers(&self) -> String {
+        let headers = self.tables.iter().filter_map(|table| table.header.as_ref());
+        String::from_iter(headers.map(|Header { file, line, .. }| {
+            format!(
+                "\n--each-row {file}: {line} was taken for the header, with commas, semicolons or \
+                 tabs between its names; remove it if it is a title, or add --no-header if it is \
+                 an item"
+            )
+        }))
+    }
+
+    /// Fails if a line that was taken for a header may be something else. A command confirms a
+    /// header by using one of its names.
+    pub(super) fn check_headers(&self, is_used: impl Fn(&str) -> bool) -> Result<(), Failure> {
+        for Table { header, columns, .. } in &self.tables {
+            let Some(Header { file, line, is_certain }) = header else { continue };
+            let others = &columns[1..];
+            let problem = if columns.iter().filter_map(|each| each.name.as_deref()).any(&is_used) {
+                continue;
+            } else if !is_certain {
+                "may be the header or the first item, and the command names none of its columns; \
+                 add --no-header to run it, or --header to skip it"
+            } else if others.iter().all(|column| column.name.is_none())
+                && others.iter().any(|column| !column.is_spare)
+            {
+                "was taken for the header, but has only one name; remove it if it is a title, or \
+                 name the other columns"
+            } else {
+                continue;
+            };
+            return Err(Failure::usage(format!("--each-row {file}: {line} {problem}")));
+        }
+        Ok(())
     }
 
     /// Returns the number of combinations.
@@ -250,7 +306,7 @@ impl Grid {
             Some(name) => name.clone(),
             None if is_single => Parameters::LINE_NAME.to_owned(),
             None if column.class == ValueClass::Index => format!("array{}", number + 1),
-            None => format!("{}{}", Parameters::LINE_NAME, number + 1),
+            None => name_input(number),
         });
         names.collect()
     }
@@ -271,6 +327,11 @@ impl Grid {
     }
 }
 
+/// Returns the name that a Job records for the unnamed column `number`, counted from 0.
+fn name_input(number: usize) -> String {
+    format!("{}{}", Parameters::LINE_NAME, number + 1)
+}
+
 /// Runs `read`, which may block for ever on a terminal or a network file system. Unlike
 /// `spawn_blocking`, this does not make the runtime wait for the thread at shutdown.
 ///
@@ -287,15 +348,16 @@ pub async fn read_on_thread<T: Send + 'static>(
     receiver.await.unwrap_or_else(|_| Err(Failure::usage("failed to read the input")))
 }
 
-/// Reads a file, or standard input for `-`.
+/// Reads and decodes a file, or standard input for `-`.
 ///
 /// # Errors
 ///
 /// Returns a message if it is unreadable or too large.
 pub fn read_file(file: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let mut read_from =
-        |source: &mut dyn Read| source.take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes);
+    let mut read_from = |source: &mut dyn Read| {
+        piecework_text::decode(source).take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes)
+    };
     let result = match file {
         "-" => read_from(&mut io::stdin()),
         _ => File::open(file).and_then(|mut file| read_from(&mut file)),
@@ -338,68 +400,11 @@ fn load_table(
         }
         Source::Lines { file, is_null_separated } => read(file)
             .map_err(InputError::from)
-            .and_then(|bytes| parse_lines(&bytes, *is_null_separated))
+            .and_then(|bytes| parse_list(&bytes, *is_null_separated))
             .map_err(|problem| Failure::usage(format!("--each-line {file}: {problem}"))),
-        Source::Rows { file } => read(file)
+        Source::Rows { file, has_header } => read(file)
             .map_err(InputError::from)
-            .and_then(|bytes| parse_rows(&bytes, file))
+            .and_then(|bytes| parse_table(&bytes, file, *has_header))
             .map_err(|problem| Failure::usage(format!("--each-row {file}: {problem}"))),
     }
-}
-
-fn parse_lines(bytes: &[u8], is_null_separated: bool) -> Result<Table, InputError> {
-    let mut table = Table::new([None]);
-    let separator = if is_null_separated { 0 } else { b'\n' };
-    for (number, line) in (1u64..).zip(bytes.split(|byte| *byte == separator)) {
-        let line = line.strip_suffix(b"\r").filter(|_| !is_null_separated).unwrap_or(line);
-        if line.contains(&0) {
-            return Err(InputError::NulInLine(number));
-        }
-        if line.len() > MAX_LINE_BYTES {
-            return Err(InputError::LongLine(number));
-        }
-        if !line.is_empty() {
-            table.push(line);
-        }
-    }
-    Ok(table)
-}
-
-fn parse_rows(bytes: &[u8], file: &str) -> Result<Table, InputError> {
-    if bytes.contains(&0) {
-        return Err(InputError::NulInTable);
-    }
-    let mut header = bytes.iter().take_while(|byte| **byte != b'\n');
-    let is_tsv = file.ends_with(".tsv") || header.any(|byte| *byte == b'\t');
-    // The CSV parser accepts a quote that is never closed. To detect one, a last record with only a
-    // NUL byte is appended: an unclosed field then ends with that byte.
-    let input = Read::chain(bytes, &b"\n\0"[..]);
-    let reader = csv::ReaderBuilder::new()
-        .delimiter(if is_tsv { b'\t' } else { b',' })
-        .has_headers(false)
-        .flexible(true)
-        .from_reader(input);
-    let mut table = Table::default();
-    for (number, record) in (1u64..).zip(reader.into_byte_records()) {
-        let record = record?;
-        let actual = record.len();
-        let expected = table.columns.len();
-        if record.as_slice() == b"\0" {
-            // A single row is more likely an item that lacks its header.
-            if number == 2 {
-                return Err(InputError::SingleRow);
-            }
-            break;
-        } else if record.as_slice().ends_with(b"\0") {
-            return Err(InputError::UnclosedQuote(number));
-        } else if number == 1 {
-            let names = record.iter().map(|name| String::from_utf8_lossy(name).trim().to_owned());
-            table = Table::new(names.map(|name| (!name.is_empty()).then_some(name)));
-        } else if actual == expected {
-            record.iter().for_each(|value| table.push(value));
-        } else {
-            return Err(InputError::FieldCount { number, actual, expected });
-        }
-    }
-    Ok(table)
 }
