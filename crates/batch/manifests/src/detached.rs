@@ -57,6 +57,8 @@ impl Problem {
         let mut message = format!("{}: {}", document.title(), blocker.message);
         if let Cause::Misspelled { suggestion: Some(name) } = &blocker.cause {
             message += &format!("; did you mean {name}?");
+        } else if let (Cause::Rejected, Some(remedy)) = (&blocker.cause, &blocker.remedy) {
+            message += &format!("; {}", remedy.help);
         }
         let line = document.origin.locate(&blocker.field).map(|location| location.line);
         Self { field: Some(blocker.field).filter(|field| !field.is_empty()), line, message }

@@ -6,6 +6,7 @@
 mod admission;
 pub mod host;
 mod late;
+mod mistyped;
 mod observation;
 mod partners;
 pub(crate) mod providers;

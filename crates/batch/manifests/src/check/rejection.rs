@@ -13,7 +13,7 @@ use piecework_explain::{
 use piecework_jobs::fields::is_job;
 use serde_json::Value;
 
-use super::providers::find_kind;
+use super::{mistyped::find_mistyped, providers::find_kind};
 use crate::{
     adapt::versions::find_current_version,
     apply::{apply_one, remove_resource_version},
@@ -211,14 +211,14 @@ pub fn read_message(failure: &Failure) -> String {
 
 /// Returns a blocker for each field of `object` that `failure` names, or else one for the object.
 pub fn describe_rejection(object: &Value, failure: &Failure) -> Vec<Blocker> {
+    let message = read_message(failure);
+    let field = parse_mistyped_field(&message);
+    let mistyped = if field.is_empty() { Vec::new() } else { find_mistyped(object) };
     let causes = failure.causes();
-    if causes.is_empty() {
-        let message = read_message(failure);
-        return vec![Blocker::from_message(
-            Cause::Rejected,
-            parse_mistyped_field(&message),
-            &message,
-        )];
+    if !mistyped.is_empty() {
+        return mistyped;
+    } else if causes.is_empty() {
+        return vec![Blocker::from_message(Cause::Rejected, field, &message)];
     }
     let describe = |message: &String| {
         let field = message.split_once(": ").map_or("", |(field, _)| field);
