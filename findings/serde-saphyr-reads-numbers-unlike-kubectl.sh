@@ -2,7 +2,7 @@
 # serde-saphyr 3.3.0 (Rust), with `legacy_octal_numbers`: `08` becomes a string, and an unquoted
 # hexadecimal ID of 80 bits makes a document unreadable as a `serde_json::Value`. kubectl reads the
 # first as 8 and the second as a string, and so does serde-saphyr 2.2.0. piecework therefore uses
-# version 2, and tests these values in crates/batch/manifests/src/read/parse.rs.
+# version 2 for the YAML bodies of API requests.
 #
 # Output seen:
 #   2.2.0: 08 -> 8.0

@@ -8,6 +8,7 @@ mod fields;
 mod helm;
 mod inputs;
 mod kinds;
+mod kubectl;
 mod network_policy;
 mod remedies;
 pub mod run;

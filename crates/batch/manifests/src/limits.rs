@@ -8,6 +8,15 @@ pub const APPLY_ATTEMPTS: u32 = 5;
 /// Maximum size of a manifest.
 pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 
+/// Maximum nesting of maps and lists in a YAML manifest.
+pub const MAX_MANIFEST_DEPTH: usize = 128;
+
+/// Maximum size of the copies that the anchors and aliases of one manifest make.
+pub const MAX_ALIAS_BYTES: usize = 32 << 20;
+
+/// What each copied value counts toward that size, besides its text.
+pub const ALIAS_VALUE_BYTES: usize = 32;
+
 /// Files beside a manifest that are searched for a missing object.
 pub const MAX_SIBLING_FILES: usize = 500;
 

@@ -8,7 +8,9 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use serde_saphyr::granit_parser::{Event, Parser};
+use libyaml_safer::EventData;
+
+use crate::read::events;
 
 /// Where an object was written. The default is a generated object, which has no location.
 #[derive(Debug, Clone, Default)]
@@ -110,13 +112,13 @@ enum NextNode {
 fn index_lines(text: &str) -> BTreeMap<String, usize> {
     let mut lines = BTreeMap::new();
     let mut open: Vec<(String, NextNode)> = Vec::new();
-    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
-        let (scalar, child) = match &event {
-            Event::Scalar(text, ..) => (&**text, None),
-            Event::Alias(_) => ("*", None),
-            Event::SequenceStart(..) => ("?", Some(NextNode::Item(0))),
-            Event::MappingStart(..) => ("?", Some(NextNode::Key)),
-            Event::SequenceEnd | Event::MappingEnd => {
+    for event in events::parse(text, 0).map_while(Result::ok) {
+        let (scalar, child) = match &event.data {
+            EventData::Scalar { value, .. } => (value.as_str(), None),
+            EventData::Alias { .. } => ("*", None),
+            EventData::SequenceStart { .. } => ("?", Some(NextNode::Item(0))),
+            EventData::MappingStart { .. } => ("?", Some(NextNode::Key)),
+            EventData::SequenceEnd | EventData::MappingEnd => {
                 open.pop();
                 continue;
             }
@@ -137,7 +139,7 @@ fn index_lines(text: &str) -> BTreeMap<String, usize> {
                 NextNode::Value { path } => path,
             },
         };
-        lines.entry(path.clone()).or_insert(span.start.line());
+        lines.entry(path.clone()).or_insert(event.line);
         open.extend(child.map(|next| (path, next)));
     }
     lines

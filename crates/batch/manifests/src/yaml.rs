@@ -231,9 +231,9 @@ mod tests {
         #[test]
         fn output_round_trips(value in value()) {
             let text = render(&json!({"x": value}));
-            let read: Value = serde_saphyr::from_str(&text)
-                .map_err(|e| TestCaseError::fail(format!("{text}\n{e}")))?;
-            prop_assert_eq!(read, json!({"x": value}), "{}", text);
+            let read = crate::read::values::parse(&text, 0, &mut 0)
+                .map_err(|e| TestCaseError::fail(format!("{text}\n{e:?}")))?;
+            prop_assert_eq!(Value::from(&read), json!({"x": value}), "{}", text);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::Read,
+    io::{self, Read},
     path::Path,
 };
 
@@ -34,8 +34,10 @@ pub(super) fn read_source(path: &Path, usage: &DataUsage) -> Result<Entries, Str
         };
     }
     let file_name = path.file_name().unwrap_or_default().to_string_lossy();
-    let text = str::from_utf8(&bytes).map_err(|_| "the file is not UTF-8 text".to_owned());
-    let variables = text.and_then(parse_env_file);
+    // Only variables are decoded. A file that is used whole keeps its bytes.
+    let variables = io::read_to_string(piecework_text::decode(&bytes[..]))
+        .map_err(|_| "the file is not text; save it as UTF-8".to_owned())
+        .and_then(|text| parse_env_file(&text));
     let sets_needed_key =
         variables.as_ref().is_ok_and(|all| all.keys().any(|key| usage.keys.contains(key)));
     let is_unused_file = usage.namespaces.is_empty() && variables.is_err();
@@ -69,7 +71,7 @@ fn build_entry(key: &str, bytes: Vec<u8>) -> Result<Entries, String> {
 
 /// Follows links to files, which is how a mounted Secret presents its keys.
 fn read_directory(directory: &Path) -> Result<Entries, String> {
-    let describe = |error: std::io::Error| format!("failed to read the directory: {error}");
+    let describe = |error: io::Error| format!("failed to read the directory: {error}");
     let mut entries = Entries::new();
     for entry in fs::read_dir(directory).map_err(describe)? {
         let path = entry.map_err(describe)?.path();
@@ -102,7 +104,7 @@ fn is_key(key: &str) -> bool {
 /// Errors never quote an invalid line, since it may be part of a secret.
 pub(super) fn parse_env_file(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut data = BTreeMap::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (number, line) in (1..).zip(text.lines()) {
         let line = line.trim_start();
         if line.is_empty() || line.starts_with('#') {
             continue;

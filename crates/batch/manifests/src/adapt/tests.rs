@@ -186,3 +186,16 @@ fn a_repeated_job_is_renamed_unless_it_is_a_copy() {
     adapt(&mut documents, &findings, "default");
     assert_eq!(Vec::from_iter(documents.iter().map(Document::name)), ["a", "a-2"]);
 }
+
+#[test]
+fn an_env_file_is_decoded_but_a_mounted_file_keeps_its_bytes() {
+    let bytes = Vec::from_iter("\u{feff}A=ü\r\n".encode_utf16().flat_map(u16::to_le_bytes));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, &bytes).unwrap();
+    let read = |is_mounted| {
+        let usage = crate::data_usage::DataUsage { is_mounted, ..Default::default() };
+        data_source::read_source(file.path(), &usage).unwrap()
+    };
+    assert_eq!(read(false)["A"], "ü".as_bytes());
+    assert_eq!(Vec::from_iter(read(true).into_values()), [bytes]);
+}

@@ -12,15 +12,15 @@ pub fn redact(url: &Url) -> String {
     format!("{}{}", url.origin().ascii_serialization(), url.path())
 }
 
-/// Blocks until the text at `url` is downloaded.
+/// Blocks until the file at `url` is downloaded.
 ///
 /// # Errors
 ///
 /// Returns the cause if the request fails or the response cannot be a manifest.
-pub fn download(url: Url) -> Result<String, String> {
+pub fn download(url: Url) -> Result<Vec<u8>, String> {
     let route = piecework_proxy::Proxy::find(&url).map(|proxy| format!(" (through {proxy})"));
     // The calling thread may belong to a runtime, and runtimes cannot be nested.
-    let thread = std::thread::spawn(move || -> Result<String, BoxError> {
+    let thread = std::thread::spawn(move || -> Result<Vec<u8>, BoxError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let result = runtime.block_on(fetch(url));
         // A name lookup may outlive the timeout.
@@ -31,7 +31,7 @@ pub fn download(url: Url) -> Result<String, String> {
     result.map_err(|error| format!("{}{}", format_error_chain(&*error), route.unwrap_or_default()))
 }
 
-async fn fetch(url: Url) -> Result<String, BoxError> {
+async fn fetch(url: Url) -> Result<Vec<u8>, BoxError> {
     let request = build_client(url.scheme() == "https")?.get(url);
     let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
     if !response.status().is_success() {
@@ -47,7 +47,7 @@ async fn fetch(url: Url) -> Result<String, BoxError> {
     if body.trim_ascii_start().starts_with(b"<") {
         return Err("the response is a web page; use the URL of the raw file".into());
     }
-    Ok(String::from_utf8(body)?)
+    Ok(body)
 }
 
 /// With `https_only`, a redirect cannot downgrade the connection.

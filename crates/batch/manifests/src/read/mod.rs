@@ -1,10 +1,15 @@
 //! Reads manifests from files, directories, URLs, kustomize and standard input.
 
 mod download;
+pub(crate) mod events;
 mod kustomize;
 mod parse;
 mod reader;
+mod scalars;
 pub(crate) mod siblings;
+#[cfg(test)]
+mod tests;
+pub(crate) mod values;
 
 pub(crate) use parse::parse;
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Parses YAML and JSON text into documents.
 //!
-//! Multiple documents, `List` objects and YAML 1.1 scalars are supported. Only `apiVersion`, `kind`
-//! and the name are checked here.
+//! The objects have the values that kubectl reads. Only `apiVersion`, `kind` and the name are
+//! checked here.
 
 use serde_json::Value;
 
+use super::{events::YamlError, values};
 use crate::{
     document::Document,
     foreign::is_tool_configuration,
@@ -50,7 +51,8 @@ pub fn parse(file: &str, text: &str) -> ParsedFile {
     parse_json(file, text).unwrap_or_else(|error| {
         // YAML's flow style starts with a brace too.
         let mut parsed = parse_yaml(file, text);
-        if parsed.documents.is_empty() && parsed.has_invalid_yaml {
+        let has_quoted_key = start[1..].trim_start().starts_with('"');
+        if has_quoted_key && parsed.documents.is_empty() && parsed.has_invalid_yaml {
             parsed.errors =
                 vec![ParseError::new(file, error.line(), format!("not valid JSON: {error}"))];
         }
@@ -68,13 +70,14 @@ pub fn parse_template(file: &str, text: &str) -> ParsedFile {
 
 fn parse_json(file: &str, text: &str) -> serde_json::Result<ParsedFile> {
     let mut parsed = ParsedFile::default();
-    let mut values = serde_json::Deserializer::from_str(text).into_iter::<Value>();
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<piecework_json::Value>();
     let mut start = 0;
     let mut lines_before = 0;
     while let Some(value) = values.next().transpose()? {
         let source = &text[start..values.byte_offset()];
-        // JSON allows tabs where YAML, whose parser finds the lines, does not.
-        parsed.add(value, Origin::new(file, lines_before, source.replace('\t', " ")));
+        // JSON allows these where YAML, whose parser finds the lines, does not.
+        let as_yaml = source.replace('\t', " ").replace(r"\/", "/");
+        parsed.add(normalize(value), Origin::new(file, lines_before, as_yaml));
         start = values.byte_offset();
         lines_before += source.matches('\n').count();
     }
@@ -82,32 +85,18 @@ fn parse_json(file: &str, text: &str) -> serde_json::Result<ParsedFile> {
 }
 
 fn parse_yaml(file: &str, text: &str) -> ParsedFile {
-    let parse_document = |document: &str| {
-        // As in kubectl, `0644` is octal, `1e3` is an integer and the last duplicate key wins.
-        let options = serde_saphyr::options! {
-            duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
-            legacy_octal_numbers: true
-        };
-        serde_saphyr::from_str_with_options::<piecework_json::Value>(document, options)
-    };
     let mut parsed = ParsedFile::default();
-    for (lines_before, document) in split_documents(text) {
-        if document.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
-            continue;
-        }
-        // On error, parse again with leading blank lines so that the line number matches the file.
-        match parse_document(&document)
-            .or_else(|_| parse_document(&("\n".repeat(lines_before) + &document)))
-        {
-            Ok(mut value) => {
-                piecework_api::decode::normalize_integers(&mut value);
-                parsed.add(Value::from(&value), Origin::new(file, lines_before, document));
-            }
-            Err(error) => {
-                let line = error.location().map_or(lines_before + 1, |found| found.line() as usize);
-                let text = error.to_string();
-                let cause = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-                parsed.errors.push(ParseError::new(file, line, format!("not valid YAML: {cause}")));
+    let mut copied_bytes = 0;
+    for document in split_documents(text) {
+        let result = document.and_then(|(lines_before, text)| {
+            let value = values::parse(&text, lines_before, &mut copied_bytes)?;
+            Ok((value, Origin::new(file, lines_before, text)))
+        });
+        match result {
+            Ok((value, origin)) => parsed.add(normalize(value), origin),
+            Err(YamlError { line, message }) => {
+                let message = format!("not valid YAML: {message}");
+                parsed.errors.push(ParseError::new(file, line, message));
                 parsed.has_invalid_yaml = true;
             }
         }
@@ -115,30 +104,26 @@ fn parse_yaml(file: &str, text: &str) -> ParsedFile {
     parsed
 }
 
-/// Splits YAML at `---` lines and returns each document with its line offset. Block scalars are
-/// unaffected, because their lines are indented.
-fn split_documents(text: &str) -> Vec<(usize, String)> {
-    let mut documents = vec![(0, String::new())];
-    let mut started = false;
-    for (number, line) in text.lines().enumerate() {
-        let separator = line == "---" || line.starts_with("--- ") || line.starts_with("---\t");
-        let directive = !started && line.starts_with('%');
-        let content = match (separator, directive || line == "...") {
-            (true, _) => {
-                let rest = line[3..].trim_start();
-                if rest.starts_with('#') { "" } else { rest }
-            }
-            (false, true) => "",
-            (false, false) => line,
-        };
-        if separator || line == "..." {
-            documents.push((number, String::new()));
-            started = false;
-        }
-        started |= !content.trim().is_empty();
-        if let Some((_, document)) = documents.last_mut() {
-            document.push_str(content);
-            document.push('\n');
+/// kubectl sends `1.0` and `1e3` as integers.
+fn normalize(mut value: piecework_json::Value) -> Value {
+    piecework_api::decode::normalize_integers(&mut value);
+    Value::from(&value)
+}
+
+/// Returns each document with its line offset. Like kubectl, this splits at every line that starts
+/// with `---` before it parses anything, so a directive above such a line is an error.
+fn split_documents(text: &str) -> Vec<Result<(usize, String), YamlError>> {
+    let mut documents = vec![Ok((0, String::new()))];
+    for (number, line) in (1..).zip(text.lines()) {
+        if let Some(rest) = line.strip_prefix("---").map(str::trim_start) {
+            documents.push(match rest.is_empty() || rest.starts_with('#') {
+                true => Ok((number, String::new())),
+                false => Err(YamlError::new(number, "text follows `---`; put it on a new line")),
+            });
+        } else if let Some(Ok((_, document))) = documents.last_mut() {
+            // Files that were joined keep their byte order marks.
+            let line = if document.is_empty() { line.trim_start_matches('\u{feff}') } else { line };
+            document.extend([line, "\n"]);
         }
     }
     documents
@@ -201,22 +186,6 @@ mod tests {
     }
 
     #[test]
-    fn reads_unquoted_numbers_as_kubectl_does() {
-        use serde_json::json;
-        for (text, expected) in [
-            ("0644", json!(420)),
-            ("1e3", json!(1000)),
-            ("08", json!(8)),
-            ("100000000000000000000000", json!(1e23)),
-            ("0x1234567890abcdef1234", json!("0x1234567890abcdef1234")),
-        ] {
-            let manifest =
-                format!("{{apiVersion: v1, kind: Pod, metadata: {{name: a}}, x1: {text}}}");
-            assert_eq!(parse(&manifest).unwrap()[0]["x1"], expected, "{text}");
-        }
-    }
-
-    #[test]
     fn parses_supported_formats() {
         let job = "apiVersion: batch/v1\nkind: Job\nmetadata:\n  name: a\n";
         for (name, text, expected) in [
@@ -250,7 +219,6 @@ mod tests {
             ("separator in a block scalar", format!("{job}x: |\n  one\n  ---\n  two\n"), vec!["a"]),
             ("comments only", "# nothing\n---\n\n".into(), vec![]),
             ("CRLF line endings", job.replace('\n', "\r\n"), vec!["a"]),
-            ("directive", format!("%YAML 1.1\n---\n{job}"), vec!["a"]),
             ("duplicate key", format!("{job}  name: b\n"), vec!["b"]),
             (
                 "duplicate key in JSON",
@@ -269,29 +237,6 @@ mod tests {
                 .collect();
             assert_eq!(names, expected, "{name}");
         }
-    }
-
-    #[test]
-    fn parses_yaml_1_1_scalars() {
-        let text = "apiVersion: v1\nkind: X\nmetadata: {name: a}\n\
-             d: {a: yes, b: \"yes\", c: 0x10, d: 1.5, e: ~, f: 'null', g: on, h: 2024-01-01, i: \
-             1e3, j: null}\n";
-        let object = &parse(text).unwrap()[0]["d"];
-        assert_eq!(
-            *object,
-            serde_json::json!({
-                "a": true,
-                "b": "yes",
-                "c": 16,
-                "d": 1.5,
-                "e": null,
-                "f": "null",
-                "g": true,
-                "h": "2024-01-01",
-                "i": 1000,
-                "j": null,
-            })
-        );
     }
 
     #[test]
@@ -315,7 +260,8 @@ mod tests {
             ("hello\n", "must be an object"),
             ("a: [\n", "not valid YAML"),
             ("{\"a\": 1", "not valid JSON"),
-            ("apiVersion: v1\nkind: X\nmetadata: {name: a}\n---\na: b: c\n", "line 5"),
+            ("{a: b?}", "quote it"),
+            ("apiVersion: v1\nkind: X\nmetadata: {name: a}\n---\na: b: c\n", "f:5: "),
         ] {
             let error = parse(text).unwrap_err();
             assert!(error.contains(expected), "{text:?}: {error}");

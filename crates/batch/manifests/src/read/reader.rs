@@ -9,6 +9,7 @@ use std::{
 use super::{
     download, kustomize,
     parse::{parse, parse_template},
+    values,
 };
 use crate::{
     document::Document,
@@ -44,7 +45,13 @@ impl ManifestReader {
             self.add("standard input", read_limited(io::stdin().lock()));
         } else if source.starts_with("http://") || source.starts_with("https://") {
             match source.parse() {
-                Ok(url) => self.add(&download::redact(&url), download::download(url)),
+                Ok(url) => {
+                    let name = download::redact(&url);
+                    self.add(
+                        &name,
+                        download::download(url).and_then(|body| read_limited(&body[..])),
+                    );
+                }
                 // Credentials cannot be located in a URL that does not parse, so omit all of it.
                 Err(error) => {
                     self.errors.push(format!("a manifest source is not a valid URL: {error}"))
@@ -146,8 +153,8 @@ impl ManifestReader {
 /// Tells a manifest, even a malformed one, from files such as chart values or CI configuration.
 fn resembles_manifest(text: &str) -> bool {
     let keys = ["apiVersion", "kind"];
-    match serde_saphyr::from_str::<serde_json::Value>(text) {
-        Ok(value) => keys.iter().any(|key| value.get(key).is_some()),
+    match values::parse(text, 0, &mut 0) {
+        Ok(value) => keys.iter().any(|key| value.get(*key).is_some()),
         Err(_) => keys.iter().any(|key| text.contains(key)),
     }
 }
@@ -164,17 +171,19 @@ pub(super) fn list_directory(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-fn read_file(path: &Path) -> Result<String, String> {
+pub(super) fn read_file(path: &Path) -> Result<String, String> {
     read_limited(File::open(path).map_err(|error| error.to_string())?)
 }
 
 fn read_limited(source: impl Read) -> Result<String, String> {
-    let text =
-        io::read_to_string(source.take(MAX_MANIFEST_BYTES + 1)).map_err(|e| e.to_string())?;
-    if text.len() as u64 > MAX_MANIFEST_BYTES {
+    let mut bytes = Vec::new();
+    let mut decoded = piecework_text::decode(source).take(MAX_MANIFEST_BYTES + 1);
+    decoded.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    if bytes.len() as u64 > MAX_MANIFEST_BYTES {
         return Err(format!("it exceeds the limit of {MAX_MANIFEST_BYTES} bytes"));
     }
-    Ok(text)
+    // kubectl also replaces what is not UTF-8, so a comment in Latin-1 does no harm.
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

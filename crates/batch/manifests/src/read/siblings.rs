@@ -1,10 +1,10 @@
 //! Searches the files beside a manifest. They are only ever suggested, and never applied.
 
-use std::{cell::OnceCell, collections::BTreeSet, fs, os::unix::fs::MetadataExt, path::Path};
+use std::{cell::OnceCell, collections::BTreeSet, os::unix::fs::MetadataExt, path::Path};
 
 use super::{
     parse::parse_template,
-    reader::{is_data_file, list_directory},
+    reader::{is_data_file, list_directory, read_file},
 };
 use crate::{
     document::Document,
@@ -39,7 +39,7 @@ impl Sibling {
             .filter(|path| read_owner(path).is_some_and(|owner| owners.contains(&owner)))
             .filter(|path| path.metadata().is_ok_and(|file| file.len() <= MAX_SIBLING_BYTES));
         let mut siblings = Vec::from_iter(paths.take(MAX_SIBLING_FILES).filter_map(|path| {
-            let text = fs::read_to_string(&path).ok()?;
+            let text = read_file(&path).ok()?;
             let short = path.to_str()?.trim_start_matches("./");
             let path = if short.starts_with('-') { format!("./{short}") } else { short.to_owned() };
             Some(Self { path, text, documents: OnceCell::new() })

@@ -87,6 +87,7 @@ impl Slot<'_> {
                 matches!(kind, Type::Int32 | Type::Int64 | Type::Quantity)
             }
             (Syntax::Delimited(_), _) if self.is_unquoted => true,
+            (Syntax::Shell, _) if self.is_unquoted && found.text.starts_with("${") => true,
             _ => self.is_restricted(),
         };
         is_invalid && self.is_written(found)

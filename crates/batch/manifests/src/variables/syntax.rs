@@ -2,9 +2,11 @@
 
 use std::{borrow::Cow, sync::LazyLock};
 
+use libyaml_safer::{EventData, ScalarStyle};
 use regex::{Captures, Regex};
 use serde_json::Value;
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+
+use crate::read::events;
 
 /// A way to write a variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,10 +140,12 @@ pub fn list_unquoted(masked: &str) -> Vec<String> {
     if !masked.contains(MASKS) {
         return Vec::new();
     }
-    let events = Parser::new_from_str(masked).map_while(Result::ok);
-    Vec::from_iter(events.filter_map(|(event, _)| match event {
-        Event::Scalar(text, ScalarStyle::Plain, ..) if text.starts_with(MASKS) => {
-            Some(translate(&text, MASKS, INDICATORS))
+    let events = events::parse(masked, 0).map_while(Result::ok);
+    Vec::from_iter(events.filter_map(|event| match event.data {
+        EventData::Scalar { value, style: ScalarStyle::Plain, .. }
+            if value.starts_with(MASKS) || (event.is_in_flow && value.contains(MASKS[0])) =>
+        {
+            Some(translate(&value, MASKS, INDICATORS))
         }
         _ => None,
     }))

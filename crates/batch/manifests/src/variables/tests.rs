@@ -54,6 +54,7 @@ fn scripts_keep_their_own_variables() {
 #[test]
 fn a_variable_that_breaks_the_yaml_blocks_in_any_field() {
     assert_eq!(count_unfilled("args: [{{ a }}, '{{ b }}']"), 1);
+    assert_eq!(count_unfilled("args: [x/${A}, $B, '${C}']\ncommand:\n- x/${D}"), 1);
 }
 
 #[test]
