@@ -353,7 +353,6 @@ fn parse_grace_seconds(text: &str) -> Result<i64, InvalidValue> {
 mod tests {
     use clap::{CommandFactory, Parser};
 
-    use super::*;
     use crate::Verb;
 
     #[derive(Debug, Parser)]

@@ -51,14 +51,14 @@ pub fn translate(options: &CommandSpec, grid: Option<&Grid>) -> Result<Translati
     // A `{}` in the command is no reason to doubt the JSON in a variable.
     let has_json_in_env = std::mem::take(&mut parser.has_empty_object);
     let is_env_ambiguous = std::mem::take(&mut parser.has_bare_placeholder) && has_json_in_env;
-    let env_tokens = || env.iter().flat_map(|(_, tokens)| tokens);
+    let env_tokens = Vec::from_iter(env.iter().flat_map(|(_, tokens)| tokens).cloned());
     let script = [options.command.join(" ")];
     let texts = if options.shell { &script[..] } else { &options.command[..] };
     let mut words: Vec<Vec<Token>> =
         texts.iter().map(|text| parser.parse(text)).collect::<Result<_, _>>()?;
     let all_values = parser.select_all(PathPart::Whole);
     let input_variable = Placeholder::INPUT.variable();
-    let has_placeholder = !words.iter().flatten().chain(env_tokens()).all(is_literal);
+    let has_placeholder = !words.iter().flatten().chain(&env_tokens).all(is_literal);
     if is_env_ambiguous
         || (parser.has_empty_object && parser.has_bare_placeholder)
         || ((parser.has_empty_object || has_json_in_env) && !has_placeholder)
@@ -89,7 +89,7 @@ pub fn translate(options: &CommandSpec, grid: Option<&Grid>) -> Result<Translati
     }
 
     let mut variables = BTreeMap::new();
-    for token in words.iter().flatten().chain(env_tokens()).chain(&all_values) {
+    for token in words.iter().flatten().chain(&env_tokens).chain(&all_values) {
         if let Token::Value(placeholder, _) = *token {
             variables.extend([placeholder, Placeholder::Index].map(|used| (used.variable(), used)));
         }

@@ -150,7 +150,7 @@ fn mark_outdated(context: &mut Context, survey: &Survey, kept: &ItemIndexes, sta
 fn describe_replacement(sweep: &Sweep, survey: &Survey, request: &SubmitRequest) -> String {
     let can_resume = request.caller.is_some()
         && sweep.reader.history.is_some()
-        && check_resumable(&sweep.newest.job, sweep.name()).is_ok();
+        && check_resumable(&sweep.newest.job, sweep.name(), "").is_ok();
     if !can_resume {
         return "To replace them, rerun all items, without --failed or --index.".into();
     }
