@@ -85,7 +85,7 @@ fn why_and_wait_work_after_deletion_and_without_a_server() {
 fn a_hangup_stops_only_a_job_that_reads_input() {
     let w = Workspace::start(&[]);
     w.expect("run --attach --context none --image busybox", 2, &["--context", "--data-dir"]);
-    for (name, stdin, code) in [("reader", Stdio::piped(), 130), ("batch", Stdio::null(), 3)] {
+    for (name, stdin, code) in [("reader -i", Stdio::piped(), 130), ("batch", Stdio::null(), 3)] {
         let mut run = w.command(&format!("run --attach --name {name} --image busybox -- sh -c"));
         let mut child = run.arg("echo up; sleep 999").stdin(stdin).spawn().unwrap();
         BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();

@@ -159,7 +159,7 @@ spec:
     cli.ok(&["delete", "job/exact", "--cascade=foreground"]);
 
     // containerd does not tell lost input from its end, so a command gets none.
-    let run = ["run", "--attach", "--name=piped", "--image=busybox:test", "--", "wc", "-l"];
+    let run = ["run", "--attach", "-i", "--name=piped", "--image=busybox:test", "--", "wc", "-l"];
     let piped = cli.run_with_stdin(&run, "one\n");
     assert!(!piped.status.success() && text(&piped).contains("< /dev/null"), "{}", text(&piped));
     cli.ok(&["delete", "job/piped", "--cascade=foreground", "--ignore-not-found"]);

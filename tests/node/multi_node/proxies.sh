@@ -53,7 +53,7 @@ until kubectl --kubeconfig remote/kubeconfig get nodes | grep -w Ready; do sleep
 grep "CONNECT $HOST:6444" proxy.log
 for proxy in $http $socks; do
   write_kubeconfig "$proxy"
-  echo attached | HTTPS_PROXY=$down NO_PROXY=a, "$PIECEWORK" run --attach \
+  echo attached | HTTPS_PROXY=$down NO_PROXY=a, "$PIECEWORK" run --attach -i \
     --kubeconfig proxied.yaml --image "$HOST:5001/cache/team/tool:1" -- cat | grep -x attached
 done
 "$PIECEWORK" delete jobs --all --cascade=foreground --kubeconfig proxied.yaml
