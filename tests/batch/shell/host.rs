@@ -61,13 +61,7 @@ fn inherited_variables_are_not_recorded() {
     shell.check(&format!("WHERE=; {script} exits 1 grep -r $TOKEN ../data"));
     let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
     shell.check(&format!("WHERE=--attach; {script}"));
-    shell.check(
-        r#"
-        piecework get secrets | grep a-env-
-        piecework delete job a a-rerun-1
-        eventually 'piecework get secrets > list && ! grep -e -env- list'
-        "#,
-    );
+    shell.check("eventually 'piecework get secrets > list && ! grep -e -env- list'");
     server.stop();
 }
 

@@ -182,7 +182,7 @@ fn a_dependent_job_says_that_its_list_is_read_now() {
         r#"
         seq 3 > parts
         submit() { piecework submit --dry-run --host "$@" -- echo; }
-        for options in '--after p --each-line' '--after-any p --each-row'; do
+        for options in '--after p --each-line' '--after-any p --header --each-row'; do
             exits 0 submit $options parts
             grep 'parts is read now, not after job/p' err
         done

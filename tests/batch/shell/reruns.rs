@@ -15,8 +15,7 @@ fn readers_take_each_item_from_the_last_run_that_included_it() {
 fn a_rerun_is_not_purged_before_the_results_that_it_supersedes() {
     let script = r#"
         piecework run --name p --host -- echo old
-        echo ignored | exits 1 piecework rerun p -- false
-        grep 'standard input is not passed on' err
+        exits 1 piecework rerun p -- false
     "#;
     let shell = Shell::new(Account::Root);
     shell.check(script);

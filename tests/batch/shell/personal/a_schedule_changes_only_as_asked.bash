@@ -26,7 +26,7 @@ END
 for command in submit 'run --attach'; do
   exits 0 piecework $command cron.yaml
   grep 'purge created; to run it now: piecework trigger purge' err
-  piecework get jobs -o name > jobs
-  exits 1 grep purge jobs
+  piecework get jobs -o name > names
+  exits 1 grep purge names
   piecework delete cronjob/purge
 done

@@ -23,7 +23,7 @@ TOKEN=second exits 2 submit
 grep -e '--env TOKEN has changed' err
 TOKEN=second piecework rerun a | equals "$(echo second | md5sum)"
 
-piecework get job/a -o yaml > exported.yaml
+piecework get job/a -o yaml | grep -Ev '(uid|job-name|selector|matchLabels):' > exported.yaml
 exits 2 piecework submit --set job/a:metadata.name=copy exported.yaml
 grep 'a manifest cannot take TOKEN from your shell' err
 
