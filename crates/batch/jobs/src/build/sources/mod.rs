@@ -21,6 +21,8 @@ use crate::limits::MAX_INPUT_BYTES;
 
 /// The quotes and the comma around a value in an input line.
 const VALUE_OVERHEAD_BYTES: usize = 3;
+/// With its position, the name by which a Job records that a column is spare.
+const SPARE_PREFIX: &str = "blank_column";
 
 /// An option that provides items. The file `-` is standard input.
 #[derive(Debug, Clone, PartialEq)]
@@ -148,9 +150,8 @@ impl Table {
     fn mark_spare_columns(&mut self) {
         let width = self.columns.len();
         for (number, column) in self.columns.iter_mut().enumerate().skip(1).rev() {
-            let is_named = column.name.as_ref().is_some_and(|name| *name != name_input(number));
             let mut cells = (number..self.ends.len()).step_by(width);
-            if is_named || cells.any(|cell| self.ends[cell] > self.ends[cell - 1]) {
+            if column.name.is_some() || cells.any(|cell| self.ends[cell] > self.ends[cell - 1]) {
                 break;
             }
             column.is_spare = true;
@@ -237,8 +238,8 @@ impl Grid {
             {
                 column.class = ValueClass::Index;
             }
+            column.is_spare = column.name == Some(format!("{SPARE_PREFIX}{number}"));
         }
-        table.mark_spare_columns();
         Self { tables: vec![table] }
     }
 
@@ -259,17 +260,14 @@ impl Grid {
     pub(super) fn check_headers(&self, is_used: impl Fn(&str) -> bool) -> Result<(), Failure> {
         for Table { header, columns, .. } in &self.tables {
             let Some(Header { file, line, is_certain }) = header else { continue };
-            let others = &columns[1..];
             let problem = if columns.iter().filter_map(|each| each.name.as_deref()).any(&is_used) {
                 continue;
             } else if !is_certain {
                 "may be the header or the first item, and the command names none of its columns; \
                  add --no-header to run it, or --header to skip it"
-            } else if others.iter().all(|column| column.name.is_none())
-                && others.iter().any(|column| !column.is_spare)
-            {
-                "was taken for the header, but has only one name; remove it if it is a title, or \
-                 name the other columns"
+            } else if columns[1..].iter().any(|each| each.name.is_none() && !each.is_spare) {
+                "was taken for the header, but leaves a column without a name; remove it if it is \
+                 a title, or name the other columns"
             } else {
                 continue;
             };
@@ -306,7 +304,8 @@ impl Grid {
             Some(name) => name.clone(),
             None if is_single => Parameters::LINE_NAME.to_owned(),
             None if column.class == ValueClass::Index => format!("array{}", number + 1),
-            None => name_input(number),
+            None if column.is_spare => format!("{SPARE_PREFIX}{}", number + 1),
+            None => format!("{}{}", Parameters::LINE_NAME, number + 1),
         });
         names.collect()
     }
@@ -325,11 +324,6 @@ impl Grid {
             if is_plain { values.concat() } else { Parameters::encode(&values) }
         })
     }
-}
-
-/// Returns the name that a Job records for the unnamed column `number`, counted from 0.
-fn name_input(number: usize) -> String {
-    format!("{}{}", Parameters::LINE_NAME, number + 1)
 }
 
 /// Runs `read`, which may block for ever on a terminal or a network file system. Unlike

@@ -9,7 +9,7 @@ use piecework_explain::text::shorten;
 
 use super::{
     Header, Table,
-    rows::{Cell, Rows, StrayQuote, is_line_end},
+    rows::{Cell, Rows, StrayQuote, is_line_end, strip_mark},
 };
 
 const SEPARATORS: &[u8] = b"\t,;";
@@ -54,6 +54,11 @@ pub(super) enum InputError {
     )]
     TwoSeparators(String),
     #[error(
+        "{0} repeats the header, as when tables are joined; remove it, or add --no-header if both \
+         are items"
+    )]
+    RepeatedHeader(String),
+    #[error(
         "the number of values is {actual} in {row}, but {expected} in {first}, which was taken for \
          the {role}; remove any title above the table, give each row one value for each column, \
          and put values that contain the separator in quotes"
@@ -74,6 +79,7 @@ pub(super) fn parse_list(bytes: &[u8], is_null_separated: bool) -> Result<Table,
         if line.len() > MAX_LINE_BYTES {
             return Err(InputError::LongLine(number));
         }
+        let line = if is_null_separated { line } else { strip_mark(line) };
         let content = if is_null_separated { line } else { line.trim_ascii() };
         if !content.is_empty() {
             table.push(line);
@@ -122,13 +128,14 @@ fn read_rows(
     let is_headless = has_header == Some(false);
     let mut table = Table::default();
     let mut first = None;
-    let mut quotes = TsvQuotes::default();
+    let mut header_values = Vec::new();
+    let mut quotes = TsvQuotes { is_headless, ..TsvQuotes::default() };
     let separators = [separator];
     for row in Rows::new(bytes, &separators) {
         let row = row.map_err(|StrayQuote(offset)| InputError::StrayQuote(describe(offset)))?;
         let is_header = first.is_none() && !is_headless;
         if separator == b'\t'
-            && let Some(offset) = quotes.add(row.offset, &row.cells, is_header || is_headless)
+            && let Some(offset) = quotes.add(row.offset, &row.cells, is_header)
         {
             return Err(InputError::DoubtfulQuotes(describe(offset)));
         }
@@ -146,7 +153,11 @@ fn read_rows(
                 expected: table.columns.len(),
                 role: if is_headless { "first row" } else { "header" },
             });
-        } else if !is_header {
+        } else if is_header {
+            header_values.extend(row.cells.into_iter().map(|cell| cell.value));
+        } else if row.cells.iter().map(|cell| &cell.value).eq(&header_values) {
+            return Err(InputError::RepeatedHeader(describe(row.offset)));
+        } else {
             row.cells.iter().for_each(|cell| table.push(&cell.value));
         }
     }
@@ -164,30 +175,28 @@ fn read_rows(
 /// as in CSV, and others write each value as it is.
 #[derive(Default)]
 struct TsvQuotes {
-    /// Whether the file's writer has left any text without quotes.
-    has_bare_text: bool,
-    /// The first row whose quotes are syntax only if the writer quotes all text.
+    /// Without a header, every row shows how the file was written.
+    is_headless: bool,
+    /// Whether a row that shows it has a value without quotes.
+    has_bare_value: bool,
+    /// The first row whose quotes are syntax only if the writer adds them unasked.
     doubtful_offset: Option<usize>,
 }
 
 impl TsvQuotes {
-    /// Returns the offset of a row that has two readings. `shows_style` says that this row is
-    /// evidence of how the file was written.
-    fn add(&mut self, offset: usize, cells: &[Cell<'_>], shows_style: bool) -> Option<usize> {
-        let is_bare_text = |cell: &Cell<'_>| {
-            let text = String::from_utf8_lossy(&cell.value);
-            !cell.is_quoted && !text.is_empty() && text.parse::<f64>().is_err()
-        };
+    /// Returns the offset of a row that has two readings.
+    fn add(&mut self, offset: usize, cells: &[Cell<'_>], is_header: bool) -> Option<usize> {
+        let is_bare = |cell: &Cell<'_>| !cell.is_quoted && !cell.value.is_empty();
         // Only a writer that escapes doubles a quote.
         let is_doubtful = |cell: &Cell<'_>| {
             let has_swallowed = cell.value.iter().any(|byte| b"\t\n\r".contains(byte));
             cell.is_quoted && (has_swallowed || !cell.value.contains(&b'"'))
         };
-        self.has_bare_text |= shows_style && cells.iter().any(is_bare_text);
+        self.has_bare_value |= (is_header || self.is_headless) && cells.iter().any(is_bare);
         if cells.iter().any(is_doubtful) {
             self.doubtful_offset.get_or_insert(offset);
         }
-        self.doubtful_offset.filter(|_| self.has_bare_text)
+        self.doubtful_offset.filter(|_| self.has_bare_value)
     }
 }
 

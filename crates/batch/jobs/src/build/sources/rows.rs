@@ -66,6 +66,7 @@ impl<'a> Iterator for Rows<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         while !self.rest.is_empty() {
             let offset = self.length - self.rest.len();
+            self.rest = strip_mark(self.rest);
             let mut cells = Vec::<Cell<'a>>::new();
             while cells.last().is_none_or(|cell| cell.end.is_some_and(|end| !is_line_end(&end))) {
                 let Some(cell) = self.read_cell() else {
@@ -84,6 +85,11 @@ impl<'a> Iterator for Rows<'a> {
 
 pub(super) fn is_line_end(byte: &u8) -> bool {
     matches!(byte, b'\n' | b'\r')
+}
+
+/// Removes the byte order mark that `cat` leaves at the first line of each further file.
+pub(super) fn strip_mark(line: &[u8]) -> &[u8] {
+    line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line)
 }
 
 /// Returns the quoted value that `text` starts with, and the text after its closing quote.

@@ -77,6 +77,44 @@ fn quotes_around_a_tsv_cell_need_a_writer_that_escapes() {
     assert_refused(b"id\tquery\n1\t\"a b\"\n", None, &["line 2", "triple them"]);
     assert_refused(b"id\tquery\n1\t\"a\n2\tb\"\n", None, &["line 2", "triple them"]);
     assert_refused(b"\"a b\"\t1\nc\t2\n", Some(false), &["line 1", "triple them"]);
+    assert_refused(b"1\t\"a b\"\n", Some(false), &["line 1", "triple them"]);
+}
+
+#[test]
+fn joined_files_lose_their_byte_order_marks() {
+    assert_eq!(load_list("\u{feff}a\n\u{feff}b\n".as_bytes(), false), ["a", "b"]);
+    assert_items("\u{feff}id,n\n\u{feff}\"a\",1\n", &[["a", "1"]]);
+}
+
+#[test]
+fn a_repeated_header_is_no_item() {
+    let joined = "\u{feff}id,n\na,1\n\u{feff}id,n\nb,2\n";
+    assert_refused(joined.as_bytes(), None, &["line 3", "repeats the header"]);
+    assert_eq!(load_table(b"a,1\na,1\n", Some(false)).unwrap().len(), 2);
+}
+
+fn load_grid(text: &str, has_header: bool, others: &[Source]) -> Grid {
+    let table = Source::Rows { file: "t.csv".into(), has_header: Some(has_header) };
+    Grid::load(&[&[table][..], others].concat(), &|_| Ok(text.into())).unwrap().unwrap()
+}
+
+#[test]
+fn a_padded_title_is_no_header() {
+    let check = |text| load_grid(text, true, &[]).check_headers(|_| false);
+    for text in ["Plate 7,,\nid,n,m\na,1,2\n", "Plate 7,2024,\nid,n,m\na,1,2\n"] {
+        assert!(check(text).unwrap_err().to_string().contains("title"));
+    }
+    check(",id,n,\n0,a,1,\n").unwrap();
+}
+
+#[test]
+fn a_job_records_which_columns_are_spare() {
+    let other = Source::Values { name: "seed".into(), values: vec!["1".into()] };
+    let grid = load_grid("a,,b,\n", false, &[other]);
+    let parameters = Parameters::parse(&serde_json::json!(grid.list_names()).to_string()).unwrap();
+    let recorded = Grid::from_lines(&parameters, &Vec::from_iter(grid.iter_lines()));
+    let spare = Vec::from_iter(recorded.columns().map(|column| column.is_spare));
+    assert_eq!(spare, [false, false, false, true, false]);
 }
 
 #[test]
