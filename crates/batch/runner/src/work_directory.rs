@@ -270,8 +270,8 @@ impl<'a> WorkDirectory<'a> {
         let changed = self.changes.as_ref().map_or(&everything[..], |changes| &changes.changed);
         let tops = changed.iter().filter(|path| self.may_hold_results(path));
         let uncollected = tops.flat_map(|top| self.list_uncollected(top.clone()));
-        // With `--no-collect`, the user knows that nothing is kept.
-        if !self.patterns.is_empty() {
+        // Without `--collect`, either everything is kept or the user has asked to keep nothing.
+        if self.patterns.is_explicit() {
             incidents.extend(stray_files::describe_uncollected(uncollected));
         }
         incidents.extend(self.check_relocated(relocated));
@@ -373,7 +373,8 @@ impl<'a> WorkDirectory<'a> {
             .flatten();
         candidates.filter(is_written).filter_map(|entry| {
             let path = entry.path().strip_prefix(self.path).ok()?;
-            (!self.patterns.matches(path)).then(|| path.to_owned())
+            let is_collected = self.patterns.is_explicit() && self.patterns.matches(path);
+            (!is_collected).then(|| path.to_owned())
         })
     }
 }

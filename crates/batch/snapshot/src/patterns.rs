@@ -92,6 +92,11 @@ impl Patterns {
         self.patterns.is_empty()
     }
 
+    /// Returns whether these come from the user, and so select files to bring back.
+    pub fn is_explicit(&self) -> bool {
+        !self.is_default && !self.is_empty()
+    }
+
     /// Returns whether a pattern matches this relative path or one of its parents.
     pub fn matches(&self, path: &Path) -> bool {
         !self.list_matching(path).is_empty()
