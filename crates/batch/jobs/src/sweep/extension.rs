@@ -31,7 +31,7 @@ use crate::{
         spec::CommandSpec,
     },
     control::ensure_not_held,
-    fields::find_inputs,
+    fields::{find_inputs, is_command_job},
     requests::get_job,
     source::ensure_readable,
     suggestion::{suggest, suggest_for},
@@ -365,7 +365,7 @@ fn list_counted_successes(job: &Job) -> ItemIndexes {
 #[derive(Debug, Clone, Default)]
 pub struct SweepBase {
     pub name: String,
-    /// `None` if the new Job is the first of this name in the current directory.
+    /// `None` if the new Job is the first command of this name in the current directory.
     pub newest: Option<SweepRun>,
     /// The earlier results that the run delivers with its own, as with `--resume`.
     pub parts: Vec<SweepPart>,
@@ -387,7 +387,7 @@ impl SweepBase {
         };
         let is_current = match &self.newest {
             Some(newest) => newest.uid() == current.uid(),
-            None => !super::is_here(current.directory()),
+            None => !(super::is_here(current.directory()) && is_command_job(&current.job)),
         };
         if is_current { Ok(()) } else { Err(self.describe_conflict(client, namespace)) }
     }
