@@ -17,7 +17,7 @@ fn no_item_starts_between_the_stop_of_a_job_and_the_deletion_of_its_pods() {
         echo '{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "a",
             "annotations": {"piecework.dev/stop-signal": "SIGINT"}}}' | piecework apply -f -
         control=$(find ~/data/node -type f -name control)
-        eventually "! flock --nonblock --shared $control true"
+        eventually "grep 'OFDLCK.*:$(stat -c %i $control) ' /proc/locks"
         touch go
         eventually "piecework why a | grep '1 of 2 succeeded'"
         piecework cancel a

@@ -106,7 +106,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let reader = ControlReader::open(file.path()).unwrap();
         assert!(!reader.is_held());
-        file.as_file().try_lock().unwrap();
+        set_held(file.as_file(), true).unwrap();
         assert!(reader.is_held());
         drop(file);
         assert!(!reader.is_held());

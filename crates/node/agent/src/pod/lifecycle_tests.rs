@@ -145,6 +145,7 @@ fn sidecars_stop_after_app_in_reverse_order() {
     );
     assert_eq!(plan(&pod, &state, 10), ["term t", "wake 40"]);
     state.apply(Observation::StopBegan { at: at(10) });
+    state.apply(Observation::GraceEnds { at: at(40) });
     state.apply(termination_began("t", None, 10));
     state.apply(term("t", 10));
     assert_eq!(plan(&pod, &state, 11), ["wake 40"]);
@@ -174,6 +175,7 @@ fn sidecar_gets_minimum_grace_after_pod_grace_expires() {
     let mut state = with_images(&["s", "a"], vec![running("s", 0, 0), running("a", 0, 0)]);
     assert_eq!(plan(&pod, &state, 20), ["term a", "wake 30"]);
     state.apply(Observation::StopBegan { at: at(20) });
+    state.apply(Observation::GraceEnds { at: at(30) });
     state.apply(termination_began("a", None, 20));
     state.apply(term("a", 20));
     assert_eq!(plan(&pod, &state, 30), ["kill a", "term s"]);
@@ -610,6 +612,7 @@ fn termination_resumes_after_agent_restart() {
         vec![
             running("a", 0, 0),
             Observation::StopBegan { at: at(20) },
+            Observation::GraceEnds { at: at(30) },
             termination_began("a", None, 20),
         ],
     );

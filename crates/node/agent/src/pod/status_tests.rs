@@ -577,6 +577,7 @@ fn enforces_active_deadline() {
     assert!(step(Some(&pod), &live, at(10)).contains(&terminate));
     let mut signalled = live.clone();
     signalled.apply(Observation::StopBegan { at: at(10) });
+    signalled.apply(Observation::GraceEnds { at: at(15) });
     signalled.apply(Observation::TerminationBegan {
         container: "a".into(),
         attempt: 0,
@@ -636,6 +637,7 @@ fn backward_clock_jump_does_not_undo_deadline() {
         running("a", 0, 0),
         Observation::DeadlineExceeded,
         Observation::StopBegan { at: at(10) },
+        Observation::GraceEnds { at: at(15) },
         began,
         sent,
     ]));
