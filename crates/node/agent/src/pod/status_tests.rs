@@ -644,6 +644,8 @@ fn backward_clock_jump_does_not_undo_deadline() {
     let mut pod_state = observed(vec![running("a", 0, 0)]);
     record.restore(&mut pod_state);
     super::clock_jump::adjust(&mut pod_state, at(-9000));
+    assert!(step(Some(&pod), &pod_state, at(-9000)).contains(&PodAction::EndGraceAt(at(-8995))));
+    pod_state.apply(Observation::GraceEnds { at: at(-8995) });
     assert!(step(Some(&pod), &pod_state, at(-8995)).contains(&PodAction::Kill {
         container: "a".into(),
         attempt: 0,
