@@ -153,7 +153,7 @@ fn odd_file_names_survive() {
 #[derive(Debug, Clone)]
 struct Style {
     encoding: &'static str,
-    /// These take turns.
+    /// The lines cycle through these.
     line_ends: Vec<&'static str>,
     has_final_line_end: bool,
     /// An empty row follows each line whose number is a multiple of this.
