@@ -3,7 +3,7 @@
 # substitution at the first pattern of a `case`, and takes two nested subshells for arithmetic, both
 # without an error. It also rejects `for ((;;))` and a `case` that ends a subshell. piecework
 # therefore finds the quoting of placeholders itself
-# (crates/batch/jobs/src/build/script/scanner.rs).
+# (crates/batch/jobs/src/command/script/scanner.rs).
 #
 # Output seen, for scripts that all print "ok" in bash:
 #   substitution: case a in a

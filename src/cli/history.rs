@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use piecework_jobs::duration::parse_positive;
+use piecework_jobs::command::duration::parse_positive;
 
 use super::store::parse_limit;
 

@@ -33,7 +33,7 @@ use std::{
 use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand, parser::ValueSource};
 use k8s_openapi::api::core::v1::Taint;
 use piecework_api::{InvalidValue, names};
-use piecework_jobs::duration::{parse_duration, parse_positive};
+use piecework_jobs::command::duration::{parse_duration, parse_positive};
 
 use self::{
     node::NodeOptions,

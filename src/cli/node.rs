@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::Args;
 use piecework_agent::{EvictionOptions, Housekeeping, ReservedMemory, pressure::threshold};
 use piecework_api::InvalidValue;
-use piecework_jobs::duration::parse_duration;
+use piecework_jobs::command::duration::parse_duration;
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
 use super::{

@@ -8,7 +8,7 @@ use piecework_client::{
     untyped::{ApiClient, Silent},
 };
 use piecework_controllers::webhook::{FailureReport, SigningKey, UrlPrefix, WebhookOptions};
-use piecework_jobs::why::gather_for_owner;
+use piecework_jobs::state::why::gather_for_owner;
 
 #[derive(Debug, Clone, Args)]
 pub struct WebhookFlags {

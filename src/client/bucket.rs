@@ -15,10 +15,11 @@ use piecework_cli::{ServerFlags, terminal::Terminal};
 use piecework_client::untyped::{ApiClient, describe_request_error, limits::READ_TIMEOUT};
 use piecework_content::Bucket;
 use piecework_jobs::{
-    content::{BUCKET_VARIABLE, parse_bucket_url},
-    fields::encode,
-    history::bucket::BucketHistory,
-    requests::decode,
+    history::{
+        bucket::BucketHistory,
+        content::{BUCKET_VARIABLE, parse_bucket_url},
+    },
+    object::{fields::encode, requests::decode},
 };
 use serde_json::Value;
 use tower::BoxError;

@@ -16,7 +16,9 @@ use piecework_client::{
     untyped::{ApiClient, Silent},
 };
 use piecework_explain::text::quote;
-use piecework_jobs::{build::schedule::find_command_line, history::HistoryClient, requests};
+use piecework_jobs::{
+    command::schedule::find_command_line, history::HistoryClient, object::requests,
+};
 use piecework_manifests::error::RunError;
 
 use super::{

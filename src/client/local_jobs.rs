@@ -27,8 +27,7 @@ use piecework_history::{
 };
 use piecework_images::engine::{Engine, EngineImage};
 use piecework_jobs::{
-    fields::uses_host,
-    requests::decode,
+    object::{fields::uses_host, requests::decode},
     sweep::{is_here, was_started_here},
 };
 use serde::{Deserialize, Serialize};

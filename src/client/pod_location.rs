@@ -15,7 +15,7 @@ use piecework_client::{
     path::{cluster_path, object_path},
     untyped::{ApiClient, Silent, append_query},
 };
-use piecework_jobs::requests::{decode, list_typed};
+use piecework_jobs::object::requests::{decode, list_typed};
 use piecework_manifests::error::RunError;
 
 use super::{

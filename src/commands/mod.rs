@@ -20,7 +20,7 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
 use piecework_cli::JobAccess;
-use piecework_jobs::{caller::Caller, history::parse_job};
+use piecework_jobs::{command::caller::Caller, history::parse_job};
 use piecework_manifests::error::{COMPLETE, REJECTED};
 
 pub use self::with::{NOT_EXECUTABLE, NOT_FOUND, SERVER_FAILED};

@@ -5,7 +5,7 @@
 use std::io::Write;
 
 use piecework_apiserver::{HistoryMode, NodeLossTolerations};
-use piecework_jobs::notice_need::find_need;
+use piecework_jobs::state::notice_need::find_need;
 
 use crate::{
     cli::{ServerOptions, devices::read_visible_gpus},

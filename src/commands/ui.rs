@@ -7,7 +7,7 @@ use piecework_client::{
     untyped::{ApiClient, Failure},
 };
 use piecework_dashboard::{Gateway, Mode};
-use piecework_jobs::caller::Caller;
+use piecework_jobs::command::caller::Caller;
 use piecework_jobs::{scheduled_runs::resolve_to_job, sweep::Sweep};
 use piecework_manifests::error::RunError;
 

@@ -6,7 +6,7 @@
 
 use std::{path::Path, time::Duration};
 
-use piecework_jobs::notice_need::Need;
+use piecework_jobs::state::notice_need::Need;
 use piecework_runtime::full_disk::is_full;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::{
 };
 use kube::{ResourceExt, api::ListParams};
 use piecework_client::Api;
-use piecework_jobs::status::determine_outcome;
+use piecework_jobs::object::status::determine_outcome;
 
 use super::{LOG_FILE, USE_LOCK, open_for_append, record};
 

@@ -9,7 +9,7 @@ use nix::{
     },
     unistd::{Gid, getegid, geteuid, getgroups},
 };
-use piecework_jobs::caller::{Caller, StdinKind, UnixUser};
+use piecework_jobs::command::caller::{Caller, StdinKind, UnixUser};
 use piecework_runtime::host::{cgroup::allocation, process::boot_id};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},

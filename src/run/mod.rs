@@ -27,9 +27,8 @@ use piecework_client::untyped::{ApiClient, format_error};
 use piecework_explain::text::quote;
 use piecework_fs::is_network_directory;
 use piecework_jobs::{
-    build::gpus::GpuRequest,
-    caller::Caller,
-    notice_need::{Need, find_need},
+    command::{caller::Caller, gpus::GpuRequest},
+    state::notice_need::{Need, find_need},
     submit::request::SubmitRequest,
 };
 use piecework_manifests::{

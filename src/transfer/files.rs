@@ -21,7 +21,7 @@ use piecework_batch_api::{
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_content::{BlobStore, Bucket, Digest, Hasher, RetryingStore, read_root, stream_file};
 use piecework_jobs::history::bucket::{links::wait_for_links, records::Record};
-use piecework_jobs::{fields::encode, requests::decode};
+use piecework_jobs::object::{fields::encode, requests::decode};
 use piecework_runner::{
     handover::{
         OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE, Response, lengthen_pause, read_number,

@@ -24,7 +24,7 @@ use piecework_api::{bootstrap_token::Token, cluster_ip, node_labels::TEMPORARY_L
 use piecework_apiserver::{HistoryMode, pki::Pki};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_images::engine::EngineUse;
-use piecework_jobs::notice_need::Need;
+use piecework_jobs::state::notice_need::Need;
 use piecework_join::{Membership, Trust, connection::Server};
 use piecework_runtime::linux::{ExpectedWork, Lifetime};
 use tokio::{

@@ -1,6 +1,6 @@
 //! Renders docs/reference/targets.md from the table by which options are refused.
 
-use piecework_jobs::build::targets::{OPTIONS, Support};
+use piecework_jobs::command::targets::{OPTIONS, Support};
 
 use super::markdown::NOTICE;
 

@@ -8,9 +8,11 @@ use parking_lot::Mutex;
 use piecework_batch_api::{history::Attempt, items::Parameters};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
-    output::reader::{AttemptSelection, OutputOrder, OutputReader, OutputSink},
-    results::{ItemResult, ResultReader},
-    source::{Chunk, Output, Patience, ReadOptions},
+    results::{
+        ItemResult, ResultReader,
+        output::reader::{AttemptSelection, OutputOrder, OutputReader, OutputSink},
+        source::{Chunk, Output, Patience, ReadOptions},
+    },
     submit::created::CreatedJob,
     sweep::SweepRows,
 };

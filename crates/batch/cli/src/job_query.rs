@@ -1,6 +1,6 @@
 //! The Jobs that a command line names, from which the binary chooses where the command runs.
 
-use piecework_jobs::{fields::is_job, history::parse_job};
+use piecework_jobs::{history::parse_job, object::fields::is_job};
 use serde_json::Value;
 
 use crate::{options::Scope, target};

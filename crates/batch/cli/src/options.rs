@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use piecework_api::InvalidValue;
 use piecework_batch_api::items::ItemIndexes;
-use piecework_jobs::duration::parse_duration;
+use piecework_jobs::command::duration::parse_duration;
 
 /// The namespace option shared by all subcommands.
 #[derive(Debug, Clone, Default, Args)]

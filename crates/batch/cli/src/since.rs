@@ -4,7 +4,7 @@ use std::{str::FromStr, time::Duration};
 
 use jiff::Timestamp;
 use piecework_api::InvalidValue;
-use piecework_jobs::duration::parse_positive;
+use piecework_jobs::command::duration::parse_positive;
 
 /// The value of `--since` in `history` and `usage`.
 #[derive(Debug, Clone, Copy)]

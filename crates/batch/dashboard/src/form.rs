@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use piecework_jobs::build::spec::{ExecutionSpec, parse_memory, parse_timeout};
+use piecework_jobs::command::spec::{ExecutionSpec, parse_memory, parse_timeout};
 
 use crate::ApiError;
 

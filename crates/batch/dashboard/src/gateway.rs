@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use piecework_client::untyped::{ApiClient, Silent};
-use piecework_jobs::caller::Caller;
+use piecework_jobs::command::caller::Caller;
 use serde::Serialize;
 
 use crate::{ApiError, views::cache::Caches};

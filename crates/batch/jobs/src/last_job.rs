@@ -15,11 +15,13 @@ use piecework_client::{
 use piecework_reconcile::cron::trigger::parse_number;
 
 use crate::{
-    access::find_annotation,
-    authorship::read_user,
-    fields::{MANAGED_BY_LABEL, MANAGER},
     history::HistoryClient,
-    requests::{decode, list_typed},
+    object::{
+        access::find_annotation,
+        authorship::read_user,
+        fields::{MANAGED_BY_LABEL, MANAGER},
+        requests::{decode, list_typed},
+    },
     sweep::is_here,
 };
 

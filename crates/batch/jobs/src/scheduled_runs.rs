@@ -14,9 +14,9 @@ use piecework_client::{
 use piecework_reconcile::ownership;
 
 use crate::{
-    build::schedule::find_command_line,
+    command::schedule::find_command_line,
     history::{HistoryClient, parse_job},
-    requests::{get_cron_job, get_job, list_typed, parse_cron_job},
+    object::requests::{get_cron_job, get_job, list_typed, parse_cron_job},
     suggestion::suggest,
 };
 

@@ -6,10 +6,11 @@ use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
 use piecework_explain::{Blocker, Cause};
 use piecework_jobs::{
-    build::spec::{CommandSpec, ExecutionSpec},
-    caller::Caller,
-    rerun::RerunSpec,
-    submit::{inputs, request::SubmitRequest},
+    command::{
+        caller::Caller,
+        spec::{CommandSpec, ExecutionSpec},
+    },
+    submit::{inputs, request::SubmitRequest, rerun::RerunSpec},
     sweep::ItemSelection,
 };
 

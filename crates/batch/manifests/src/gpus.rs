@@ -8,9 +8,11 @@ use piecework_client::{
     untyped::{ApiClient, Failure, Reporter, watcher::list},
 };
 use piecework_jobs::{
-    build::gpus::{self, DEFAULT_KIND, DeviceSupply, GpuRequest},
-    manifest::{read_job, write_job},
-    requests,
+    command::gpus::{self, DEFAULT_KIND, DeviceSupply, GpuRequest},
+    object::{
+        manifest::{read_job, write_job},
+        requests,
+    },
 };
 
 use crate::{adapt::objects::find_pod_spec, error::RunError, workload::Workload};

@@ -2,14 +2,12 @@
 
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_explain::{Argument, text::neutralize};
-use piecework_jobs::{
-    build::{
-        command::build,
-        gang, has_placeholder,
-        sources::{Grid, Source},
-        spec::{CommandSpec, PolicySpec},
-    },
+use piecework_jobs::command::{
+    build::build,
     caller::{Caller, StdinKind},
+    gang, has_placeholder,
+    sources::{Grid, Source},
+    spec::{CommandSpec, PolicySpec},
 };
 
 use crate::remedy::command::{format_command, hide_values};

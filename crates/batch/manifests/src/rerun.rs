@@ -4,15 +4,17 @@ use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::{files::UPLOAD_ANNOTATION, sweep::find_manifests};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
-    authorship::find_other_user,
-    build::{host::runs_as, passed_variables, references, sources::read_on_thread},
-    collect::collects_files,
-    fields::{encode, is_command_job, reads_stdin, uses_upload},
-    manifest::write_job,
-    requests::decode,
-    rerun::{Rerun, RerunSpec, plan},
+    command::{host::runs_as, passed_variables, references, sources::read_on_thread},
+    object::{
+        authorship::find_other_user,
+        fields::{encode, is_command_job, reads_stdin, uses_upload},
+        manifest::write_job,
+        requests::decode,
+    },
+    results::collect::collects_files,
     submit::{
         request::SubmitRequest,
+        rerun::{Rerun, RerunSpec, plan},
         upload::{abbreviate, reuse},
     },
     sweep::{Sweep, SweepBase},

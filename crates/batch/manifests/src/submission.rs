@@ -26,22 +26,25 @@ use piecework_client::{
 };
 use piecework_explain::text::{count, neutralize, quote};
 use piecework_jobs::{
-    access::set_annotation,
-    authorship::find_other_user,
-    build::{
-        host, notice::find_own, passed_variables, portability, rerun::format_name,
+    command::{
+        caller::Caller, host, notice::find_own, passed_variables, portability, rerun::format_name,
         schedule::Schedule,
     },
-    caller::Caller,
-    collect::{CONFLICTS_DIRECTORY, collects_files},
-    fields::{is_command_job, is_job, reads_stdin, uses_host},
     history::HistoryClient,
     limits::CLEANUP_TIMEOUT,
-    manifest::{read_job, write_job},
-    requests::{decode, get_job},
-    resume, service_pods,
-    source::Patience,
-    status::determine_outcome,
+    object::{
+        access::set_annotation,
+        authorship::find_other_user,
+        fields::{is_command_job, is_job, reads_stdin, uses_host},
+        manifest::{read_job, write_job},
+        requests::{decode, get_job},
+        status::determine_outcome,
+    },
+    results::{
+        collect::{CONFLICTS_DIRECTORY, collects_files},
+        source::Patience,
+    },
+    resume,
     submit::{
         capacity,
         created::{self, CreatedJob, delete},
@@ -49,7 +52,7 @@ use piecework_jobs::{
         inputs::{self, CreatedInput},
         name_reuse, notice, preflight,
         request::SubmitRequest,
-        schedule,
+        schedule, service_pods,
         transfer::TransferSettings,
         ttl,
         upload::check_stored,

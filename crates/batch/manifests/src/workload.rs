@@ -15,9 +15,9 @@ use piecework_explain::{
     text::{neutralize, quote},
 };
 use piecework_jobs::{
-    access::{find_annotation, job_spec},
-    build::{
-        command::{build, draw_name_suffix},
+    command::{
+        build::{build, draw_name_suffix},
+        caller::{Caller, StdinKind},
         files::mirror_output_directories,
         gang,
         gpus::GpuRequest,
@@ -27,10 +27,12 @@ use piecework_jobs::{
         sources::{Grid, Source, read_file},
         spec::{CommandSpec, StalePolicy},
     },
-    caller::{Caller, StdinKind},
-    fields,
-    manifest::{read_job, write_job},
-    requests::decode,
+    object::{
+        access::{find_annotation, job_spec},
+        fields,
+        manifest::{read_job, write_job},
+        requests::decode,
+    },
     resume::{self, ResumePlan, Resumption, SharedFiles},
     submit::{capacity, inputs, request::SubmitRequest, upload::Upload},
     sweep::SweepBase,
@@ -358,7 +360,7 @@ impl Workload {
     /// Returns whether each Pod has only the container of a command.
     pub fn has_only_commands(&self) -> bool {
         self.jobs().all(|job| {
-            let init_containers = &piecework_jobs::access::pod_spec(&job).init_containers;
+            let init_containers = &piecework_jobs::object::access::pod_spec(&job).init_containers;
             fields::is_plain_command(&job) && init_containers.as_ref().is_none_or(Vec::is_empty)
         })
     }

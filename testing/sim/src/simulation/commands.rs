@@ -3,7 +3,7 @@
 use piecework_client::untyped::{ApiClient, Silent, discovery::Resources};
 use piecework_history::AttemptQuery;
 use piecework_jobs::{
-    history::HistoryClient, output::reader::OutputOrder, submit::created::CreatedJob,
+    history::HistoryClient, results::output::reader::OutputOrder, submit::created::CreatedJob,
 };
 use serde_json::Value;
 use tokio::task::JoinHandle;

@@ -4,11 +4,10 @@ use clap::Args;
 use piecework_batch_api::items::ItemIndexes;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    authorship::list_own_unfinished_jobs,
-    control::{find_job, request_cancellation},
+    control::{find_job, request_cancellation, steering::cancel_items},
     history::HistoryClient,
+    object::authorship::list_own_unfinished_jobs,
     scheduled_runs::{check_argument, require_job},
-    steering::cancel_items,
 };
 
 use super::select::resolve_namespace;

@@ -17,8 +17,8 @@ use piecework_client::{
 };
 use piecework_jobs::{
     limits::{MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
-    output::LineBuffer,
-    requests::decode,
+    object::requests::decode,
+    results::output::LineBuffer,
     scheduled_runs::{check_argument, resolve_to_job},
     sweep::Sweep,
 };
@@ -311,7 +311,7 @@ fn choose_default_container(pod: &PodTemplateSpec) -> Result<(String, Vec<String
 mod tests {
     use std::time::Duration;
 
-    use piecework_jobs::fields::format_selector;
+    use piecework_jobs::object::fields::format_selector;
     use serde_json::json;
 
     use super::*;

@@ -11,7 +11,7 @@ use piecework_client::{
     untyped::{Failure, append_query},
 };
 use piecework_jobs::{
-    requests::list_typed,
+    object::requests::list_typed,
     scheduled_runs::{check_argument, resolve_to_job},
 };
 use piecework_manifests::json::format_pretty;

@@ -3,7 +3,7 @@
 use clap::Args;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{requests, trigger::start_job};
+use piecework_jobs::{control::trigger::start_job, object::requests};
 use piecework_manifests::json::format_pretty;
 
 use super::select::resolve_namespace;

@@ -5,11 +5,13 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    build::spec::parse_timeout,
-    control::find_job,
+    command::spec::parse_timeout,
+    control::{
+        find_job,
+        steering::{JobUpdate, update_job},
+    },
     history::HistoryClient,
     scheduled_runs::{check_argument, require_job},
-    steering::{JobUpdate, update_job},
 };
 
 use super::select::resolve_namespace;

@@ -11,7 +11,7 @@ use piecework_client::untyped::Failure;
 use piecework_explain::text::{format_bytes, neutralize};
 use piecework_jobs::{
     history::HistoryClient,
-    usage::{fetch, fetch_storage},
+    state::usage::{fetch, fetch_storage},
 };
 use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};

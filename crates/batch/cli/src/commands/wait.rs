@@ -10,7 +10,7 @@ use piecework_client::untyped::{
     object::{SelectedObject, wait_for_deletion},
     watcher::{Change, follow},
 };
-use piecework_jobs::duration::parse_duration;
+use piecework_jobs::command::duration::parse_duration;
 use serde_json::Value;
 
 use super::select::{Selection, select};

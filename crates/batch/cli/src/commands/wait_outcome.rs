@@ -20,11 +20,10 @@ use piecework_client::{
 };
 use piecework_explain::{JobState, text::format_title};
 use piecework_jobs::{
-    collect::{collects_files, has_stored_files},
     history::HistoryClient,
-    requests,
+    object::{requests, status::determine_outcome},
+    results::collect::{collects_files, has_stored_files},
     scheduled_runs::{check_argument, resolve_to_job},
-    status::determine_outcome,
     suggestion::{suggest, suggest_for},
     sweep::{Sweep, confirm_successes, is_here},
 };

@@ -3,7 +3,7 @@
 use clap::{ArgMatches, Args, Command, FromArgMatches, builder::NonEmptyStringValueParser};
 use piecework_api::InvalidValue;
 use piecework_batch_api::items::ItemIndexes;
-use piecework_jobs::build::sources::Source;
+use piecework_jobs::command::sources::Source;
 
 /// The sources of a command's items, and how their values enter the command.
 #[derive(Debug, Clone, Default, PartialEq)]

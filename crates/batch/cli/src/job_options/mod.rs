@@ -12,8 +12,9 @@ use clap::Args;
 use piecework_api::{InvalidValue, names};
 use piecework_images::reference::Reference;
 use piecework_jobs::{
-    build::{
+    command::{
         cpus::Cpus,
+        duration::{convert_days, parse_duration},
         gpus::GpuRequest,
         spec::{
             Batching, CommandSpec, ExecutionSpec, Mount, PolicySpec, StalePolicy,
@@ -21,7 +22,6 @@ use piecework_jobs::{
         },
         targets::Target,
     },
-    duration::{convert_days, parse_duration},
     history::parse_job,
     limits::MAX_GANG_SIZE,
 };

@@ -11,14 +11,16 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::Silent;
 use piecework_jobs::{
-    access::{job_spec, main_container, pod_spec},
-    build::{
+    command::{
         portability::{request_checksum, restore, translate},
         sources::Source,
         targets::OPTIONS,
     },
-    fields::unescape,
-    requests::decode,
+    object::{
+        access::{job_spec, main_container, pod_spec},
+        fields::unescape,
+        requests::decode,
+    },
 };
 use serde_json::json;
 

@@ -4,15 +4,15 @@
 use clap::Parser;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_jobs::{
-    access::{find_annotation, job_spec, main_container, pod_spec},
-    build::{
-        command::build,
+    command::{
+        build::build,
+        caller::Caller,
         preview::print_commands,
         rerun::{self, Template},
         sources::Grid,
         spec::CommandSpec,
     },
-    caller::Caller,
+    object::access::{find_annotation, job_spec, main_container, pod_spec},
     sweep::ItemList,
 };
 use serde_json::json;
@@ -317,7 +317,7 @@ fn host_items_get_batches_unless_their_memory_can_grow() {
         ("--image i --array 1-99", false),
     ] {
         let job = build_job(&format!("{options} -- a"));
-        assert_eq!(piecework_jobs::fields::uses_batches(&job), expected, "{options}");
+        assert_eq!(piecework_jobs::object::fields::uses_batches(&job), expected, "{options}");
     }
 }
 

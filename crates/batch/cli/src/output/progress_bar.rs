@@ -8,7 +8,7 @@ use indicatif::{
 };
 use parking_lot::Mutex;
 use piecework_api::duration::format_human;
-use piecework_jobs::{collect::Downloader, status::ItemCounts};
+use piecework_jobs::{object::status::ItemCounts, results::collect::Downloader};
 
 /// The redraw interval.
 pub const TICK: Duration = Duration::from_millis(120);

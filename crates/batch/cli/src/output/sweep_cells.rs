@@ -7,7 +7,7 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::ApiClient;
 use piecework_explain::text::neutralize;
-use piecework_jobs::{access::find_annotation, requests::get_job};
+use piecework_jobs::object::{access::find_annotation, requests::get_job};
 
 const MAX_CONCURRENT_READS: usize = 16;
 

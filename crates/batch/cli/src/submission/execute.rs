@@ -9,8 +9,8 @@ use nix::sys::signal::Signal;
 use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_jobs::{
-    collect::stores_files,
-    fields::reads_stdin,
+    object::fields::reads_stdin,
+    results::collect::stores_files,
     submit::{ttl, webhooks},
 };
 use piecework_manifests::{

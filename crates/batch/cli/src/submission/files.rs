@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use piecework_client::untyped::{ApiClient, Failure, Reporter, object::SelectedObject};
 use piecework_jobs::{
-    collect::{Downloader, FileFollower, choose_directory, collects_files, has_stored_files},
+    results::collect::{
+        Downloader, FileFollower, choose_directory, collects_files, has_stored_files,
+    },
     submit::created::CreatedJob,
 };
 

@@ -35,33 +35,38 @@ use piecework_explain::{
 };
 use piecework_images::ImageProblem;
 use piecework_jobs::{
-    access::{job_spec, job_status},
-    build::gang::explain_unplaced_member,
-    collect::stores_files,
-    fields::{
-        find_program, has_terminal, is_command_job, is_single_command, owns, reads_stdin, uses_host,
-    },
+    command::gang::explain_unplaced_member,
     history::identify_record,
-    image::ImageVersions,
     limits::CLEANUP_TIMEOUT,
-    output::{
-        missing::MissingOutput,
-        run::{RunEvent, RunOutput},
+    object::{
+        access::{job_spec, job_status},
+        fields::{
+            find_program, has_terminal, is_command_job, is_single_command, owns, reads_stdin,
+            uses_host,
+        },
+        requests::{decode, list_typed},
+        status::{
+            ProblemKey, count_items, describe_startup_problems, determine_outcome, find_main_state,
+            format_summary, is_false_success,
+        },
+        watch::Update,
     },
-    requests::{decode, list_typed},
-    status::{
-        ProblemKey, count_items, describe_startup_problems, determine_outcome, find_main_state,
-        format_summary, is_false_success,
+    results::{
+        collect::stores_files,
+        output::{
+            missing::MissingOutput,
+            run::{RunEvent, RunOutput},
+        },
     },
+    state::why::add_services,
     submit::{
         created::CreatedJob,
+        image::ImageVersions,
         stop::keeps_job,
         updates::{WatchUpdate, WatchUpdates, watch_jobs},
     },
     suggestion::suggest_for,
     sweep::add_archived_successes,
-    watch::Update,
-    why::add_services,
 };
 use piecework_logs::Stream as OutputStream;
 use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};

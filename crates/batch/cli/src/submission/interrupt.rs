@@ -10,9 +10,8 @@ use nix::sys::signal::Signal;
 use piecework_client::untyped::Reporter;
 use piecework_explain::text::count;
 use piecework_jobs::{
-    access::pod_spec,
-    fields::is_command_job,
     limits::CLEANUP_TIMEOUT,
+    object::{access::pod_spec, fields::is_command_job},
     submit::{
         created::CreatedJob,
         stop::{force_delete_pods, stop_jobs_and_wait},

@@ -26,7 +26,7 @@ use jiff::SignedDuration;
 use nix::sys::signal::Signal;
 use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
 use piecework_jobs::{
-    output::reader::OutputOrder, submit::request::SubmitRequest, suggestion::suggest,
+    results::output::reader::OutputOrder, submit::request::SubmitRequest, suggestion::suggest,
 };
 use piecework_manifests::{
     error::{COMPLETE, FAILED, INTERRUPTED, RunError},

@@ -7,7 +7,7 @@ use std::io;
 
 use indicatif::ProgressBar;
 use piecework_client::untyped::Failure;
-use piecework_jobs::status::ItemCounts;
+use piecework_jobs::object::status::ItemCounts;
 use tokio::sync::{mpsc, watch};
 
 use crate::{output::progress_bar, terminal::Terminal};

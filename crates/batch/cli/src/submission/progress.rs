@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piecework_client::untyped::{Failure, Reporter};
-use piecework_jobs::{collect::WarningFilter, status::ItemCounts};
+use piecework_jobs::{object::status::ItemCounts, results::collect::WarningFilter};
 use tokio::time::Instant;
 
 use super::printer::{Printer, PrinterMessage};

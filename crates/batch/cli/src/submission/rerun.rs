@@ -4,9 +4,9 @@ use clap::{Arg, Args};
 use futures::future::LocalBoxFuture;
 use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::{
-    collect::stores_files,
-    rerun::RerunSpec,
+    results::collect::stores_files,
     scheduled_runs::{check_argument, require_job},
+    submit::rerun::RerunSpec,
     suggestion::suggest,
     sweep::{ItemSelection, Sweep},
 };

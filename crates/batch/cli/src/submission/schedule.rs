@@ -4,8 +4,8 @@ use jiff::Zoned;
 use k8s_openapi::api::batch::v1::CronJob;
 use kube::ResourceExt;
 use piecework_jobs::{
-    build::schedule::{list_next_runs, read_template},
-    fields::{find_inputs, uses_upload},
+    command::schedule::{list_next_runs, read_template},
+    object::fields::{find_inputs, uses_upload},
     suggestion::suggest,
 };
 use serde_json::json;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use piecework_api::InvalidValue;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::quote;
-use piecework_jobs::{
-    build::sources::{Source, read_on_thread},
+use piecework_jobs::command::{
     caller::Caller,
+    sources::{Source, read_on_thread},
 };
 use piecework_manifests::{
     adapt::{Adaptations, FieldOverride},

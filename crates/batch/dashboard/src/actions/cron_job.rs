@@ -3,7 +3,10 @@
 use axum::extract::{Path, State};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_jobs::{control, requests::decode, trigger::start_job};
+use piecework_jobs::{
+    control::{self, trigger::start_job},
+    object::requests::decode,
+};
 
 use super::{ActionResponse, perform};
 use crate::Gateway;

@@ -8,7 +8,7 @@ use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     control::{self, request_cancellation},
     history::HistoryClient,
-    requests,
+    object::requests,
 };
 use serde::Deserialize;
 use serde_json::json;

@@ -11,7 +11,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::api::batch::v1::CronJob;
 use piecework_api::cron::mentions_zone;
 use piecework_client::clock::{Clock as _, SystemClock};
-use piecework_jobs::build::schedule::find_command_line;
+use piecework_jobs::command::schedule::find_command_line;
 use piecework_reconcile::cron::{Settings, resolve_run_times};
 use serde::{Deserialize, Serialize};
 

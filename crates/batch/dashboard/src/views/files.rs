@@ -17,7 +17,7 @@ use http::{
     header::{CONTENT_DISPOSITION, CONTENT_TYPE},
 };
 use piecework_content::{BlobStore, Digest, Error as StoreError};
-use piecework_jobs::content::open_store;
+use piecework_jobs::history::content::open_store;
 use piecework_snapshot::{Entry, Error, Snapshot};
 use serde::{Deserialize, Serialize};
 

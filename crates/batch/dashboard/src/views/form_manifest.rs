@@ -5,16 +5,18 @@ use k8s_openapi::api::core::v1::Node;
 use piecework_batch_api::items::ItemIndexes;
 use piecework_client::{path::cluster_path, untyped::ApiClient};
 use piecework_jobs::{
-    build::{
-        command,
+    command::{
+        build,
+        caller::Caller,
         cpus::Cpus,
         gpus::{self, DeviceSupply, GpuRequest},
         sources::{Grid, Source},
         spec::{CommandSpec, ExecutionSpec},
     },
-    caller::Caller,
-    fields::{encode, escape},
-    requests,
+    object::{
+        fields::{encode, escape},
+        requests,
+    },
 };
 use piecework_manifests::yaml;
 use serde::Deserialize;
@@ -94,7 +96,7 @@ fn build_manifest(form: &QuickJob, devices: Option<(String, u16)>) -> Result<Str
     // The caller is empty, so the gateway's user, variables and directory cannot reach the Job.
     let caller = Caller { umask: 0o022, ..Caller::default() };
     let (chunks, mut job) =
-        command::build(&options, grid.as_ref(), &caller, command::draw_name_suffix())?;
+        build::build(&options, grid.as_ref(), &caller, build::draw_name_suffix())?;
     if let Some((kind, count)) = devices {
         gpus::apply(&mut job, &kind, count);
     }

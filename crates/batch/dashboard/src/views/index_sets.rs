@@ -118,7 +118,7 @@ mod tests {
             "spec": {"completionMode": "Indexed", "template": {}},
             "status": {"completedIndexes": completed},
         });
-        piecework_jobs::requests::decode(&job).unwrap()
+        piecework_jobs::object::requests::decode(&job).unwrap()
     }
 
     #[test]

@@ -13,7 +13,10 @@ use piecework_batch_api::{
     items::{self, ItemIndexes, ItemOutcome, Parameters},
 };
 use piecework_explain::text::count;
-use piecework_jobs::{history::AttemptFilter, results::fields::SortKey, source::JobSource};
+use piecework_jobs::{
+    history::AttemptFilter,
+    results::{fields::SortKey, source::JobSource},
+};
 use piecework_reconcile::ownership;
 use serde::{Deserialize, Serialize};
 

@@ -19,7 +19,9 @@ use piecework_batch_api::{
 };
 use piecework_client::clock::{Clock as _, SystemClock};
 use piecework_explain::{Explanation, JobSnapshot, JobState, explain};
-use piecework_jobs::{control, history::HistoryClient, limits::WHY_MAX_PODS, why::read_details};
+use piecework_jobs::{
+    control, history::HistoryClient, limits::WHY_MAX_PODS, state::why::read_details,
+};
 use piecework_manifests::yaml;
 use serde::Serialize;
 

@@ -6,8 +6,8 @@ use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::JobSnapshot;
 use piecework_jobs::{
     history::HistoryClient,
-    requests,
-    source::{JobSource, Patience},
+    object::requests,
+    results::source::{JobSource, Patience},
 };
 use piecework_reconcile::{job::conditions::is_finished, ownership};
 

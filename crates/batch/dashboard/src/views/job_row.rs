@@ -19,7 +19,7 @@ use piecework_batch_api::{
     },
 };
 use piecework_explain::{JobSnapshot, JobState, describe_operator_hold, determine_state};
-use piecework_jobs::access::find_annotation;
+use piecework_jobs::object::access::find_annotation;
 use piecework_reconcile::{job::conditions, ownership};
 use serde::Serialize;
 

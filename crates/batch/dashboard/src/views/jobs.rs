@@ -218,7 +218,7 @@ fn build_list(
 #[cfg(test)]
 mod tests {
     use piecework_batch_api::history::{JobOutcome, JobRecord};
-    use piecework_jobs::requests::decode;
+    use piecework_jobs::object::requests::decode;
     use serde_json::json;
 
     use super::*;

@@ -12,9 +12,11 @@ use piecework_client::{
     untyped::{ApiClient, Failure, append_query},
 };
 use piecework_jobs::{
-    fields::{format_selector, owns},
     history::AttemptFilter,
-    requests::decode,
+    object::{
+        fields::{format_selector, owns},
+        requests::decode,
+    },
 };
 use serde::Serialize;
 use serde_json::json;

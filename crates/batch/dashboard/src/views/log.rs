@@ -18,7 +18,7 @@ use piecework_batch_api::history::AttemptEntry;
 use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     history::AttemptFilter,
-    source::{Chunk, Gap, JobSource, Output, ReadOptions, Stage},
+    results::source::{Chunk, Gap, JobSource, Output, ReadOptions, Stage},
 };
 use serde::Deserialize;
 

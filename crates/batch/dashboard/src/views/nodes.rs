@@ -11,7 +11,7 @@ use piecework_api::{
     pod::{condition, container_statuses, node},
     quantity::Quantity,
 };
-use piecework_jobs::queue::fetch_holdings;
+use piecework_jobs::state::queue::fetch_holdings;
 use piecework_reconcile::ownership;
 use piecework_scheduler::requests::{Amounts, Demand, POD_SLOTS, parse_amounts};
 use serde::Serialize;
@@ -278,7 +278,7 @@ fn serialize_cores<S: serde::Serializer>(millicores: &i64, output: S) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use piecework_jobs::requests::decode;
+    use piecework_jobs::object::requests::decode;
     use serde_json::json;
 
     use super::*;

@@ -13,7 +13,7 @@ use axum::{
 use piecework_batch_api::kinds::QUEUE;
 use piecework_client::untyped::append_query;
 use piecework_explain::queue::QueueView;
-use piecework_jobs::queue::read_queue;
+use piecework_jobs::state::queue::read_queue;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -7,10 +7,9 @@ use piecework_batch_api::variables::list_secrets;
 use piecework_client::untyped::ApiClient;
 use piecework_explain::{JobSnapshot, JobState, text::quote};
 use piecework_jobs::{
-    build::{host, notice, passed_variables},
-    caller::Caller,
-    fields::{reads_stdin, uses_work_directory},
+    command::{caller::Caller, host, notice, passed_variables},
     history::HistoryClient,
+    object::fields::{reads_stdin, uses_work_directory},
 };
 
 use super::job_row::JobRow;

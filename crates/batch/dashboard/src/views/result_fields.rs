@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use piecework_client::untyped::{ApiClient, Failure};
+use piecework_jobs::results::source::Patience;
 use piecework_jobs::results::{
     ItemOutcome, ResultReader, Stream,
     fields::{FieldScanner, MAX_FIELDS},
 };
-use piecework_jobs::source::Patience;
 use serde::Serialize;
 
 use super::job_row::JobRow;

@@ -14,7 +14,10 @@ use piecework_client::{
     path::cluster_path,
     untyped::{ApiClient, Failure},
 };
-use piecework_jobs::{authorship::read_user, history::HistoryClient, requests::list_typed};
+use piecework_jobs::{
+    history::HistoryClient,
+    object::{authorship::read_user, requests::list_typed},
+};
 use serde::Serialize;
 use serde_json::json;
 

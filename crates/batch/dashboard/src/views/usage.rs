@@ -64,7 +64,7 @@ async fn list_usage(
     query: Result<Query<UsageQuery>, QueryRejection>,
 ) -> Result<Json<Vec<DailyUsage>>, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let report = piecework_jobs::usage::fetch(&gateway.api(), query.since, None).await?;
+    let report = piecework_jobs::state::usage::fetch(&gateway.api(), query.since, None).await?;
     Ok(Json(sum_by_day(report.items)))
 }
 

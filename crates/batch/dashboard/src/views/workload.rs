@@ -15,7 +15,8 @@ use piecework_batch_api::host_process;
 use piecework_client::untyped::append_query;
 use piecework_explain::{ContainerConcern, JobSnapshot};
 use piecework_jobs::{
-    access::job_spec, build::describe_command, fields::format_selector, requests,
+    command::describe_command,
+    object::{access::job_spec, fields::format_selector, requests},
 };
 use piecework_reconcile::job::placement::build_example_pod;
 use piecework_scheduler::requests::Demand;

@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::paths::build_record_path;
-use crate::build::command::draw_name_suffix;
+use crate::command::build::draw_name_suffix;
 
 /// How long the lease of a killed or stopped reader lasts.
 const LEASE_SECONDS: u64 = 300;

@@ -2,6 +2,7 @@
 //! or in a bucket (ADR 0069).
 
 pub mod bucket;
+pub mod content;
 mod lease;
 mod paths;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use piecework_batch_api::items::{ItemOutcome, ItemRow};
 
 use crate::{
-    access::{job_spec, job_status},
+    object::access::{job_spec, job_status},
     sweep::{SweepJob, SweepRun},
 };
 

@@ -1,7 +1,10 @@
 //! Reads one result for each item of a sweep, in index order.
 
+pub mod collect;
 mod completions;
 pub mod fields;
+pub mod output;
+pub mod source;
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -19,12 +22,16 @@ use piecework_snapshot::uncollected::STRAY_FILES_REASON;
 
 use self::completions::{Completion, number_completions};
 use crate::{
-    access::{main_container, pod_spec},
-    build::portability::MERGED_STREAMS_NOTE,
-    fields::find_inputs,
-    image::ImageVersions,
-    output::missing::MissingOutput,
-    source::{Chunk, Patience, ReadOptions, Stage},
+    command::portability::MERGED_STREAMS_NOTE,
+    object::{
+        access::{main_container, pod_spec},
+        fields::find_inputs,
+    },
+    results::{
+        output::missing::MissingOutput,
+        source::{Chunk, Patience, ReadOptions, Stage},
+    },
+    submit::image::ImageVersions,
     suggestion::suggest_for,
     sweep::{Sweep, SweepJob, SweepRows, SweepRun},
 };

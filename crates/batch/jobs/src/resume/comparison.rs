@@ -14,10 +14,9 @@ use super::{
     warn,
 };
 use crate::{
-    access::find_annotation,
-    content::open_retrying_store,
-    image::CurrentImage,
-    submit::upload::Upload,
+    history::content::open_retrying_store,
+    object::access::find_annotation,
+    submit::{image::CurrentImage, upload::Upload},
     sweep::{Survey, Sweep},
 };
 

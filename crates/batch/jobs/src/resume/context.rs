@@ -26,12 +26,9 @@ use super::{
     files::FileView,
 };
 use crate::{
-    access::{
-        find_annotation, find_variable, job_spec, main_container, pod_spec, set_annotation,
-        set_variable,
-    },
-    build::{
-        command::is_generated_name,
+    command::{
+        build::is_generated_name,
+        caller::Caller,
         describe_command,
         files::read_relocation,
         host::runs_as,
@@ -39,8 +36,13 @@ use crate::{
         sources::Source,
         spec::{CommandSpec, ExecutionSpec, PolicySpec},
     },
-    caller::Caller,
-    fields::{escape, uses_here, uses_host, uses_upload},
+    object::{
+        access::{
+            find_annotation, find_variable, job_spec, main_container, pod_spec, set_annotation,
+            set_variable,
+        },
+        fields::{escape, uses_here, uses_host, uses_upload},
+    },
     sweep::Sweep,
 };
 

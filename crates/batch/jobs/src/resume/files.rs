@@ -18,10 +18,11 @@ use piecework_snapshot::named_files::{FileState, Observation, Role, is_stable, l
 
 use super::changes::Changes;
 use crate::{
-    access::{find_annotation, main_container, pod_spec},
-    build::{host::runs_as, passed_variables, preview::visit_commands},
-    caller::Caller,
-    fields::{unescape, uses_host},
+    command::{caller::Caller, host::runs_as, passed_variables, preview::visit_commands},
+    object::{
+        access::{find_annotation, main_container, pod_spec},
+        fields::{unescape, uses_host},
+    },
     sweep::{ItemList, Survey, SweepRun},
 };
 

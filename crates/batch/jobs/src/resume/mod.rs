@@ -37,20 +37,20 @@ pub use self::{
     shared_files::SharedFiles,
 };
 use crate::{
-    access::job_spec,
-    authorship::find_other_user,
-    build::{
+    command::{
         sources::Source,
         spec::{CommandSpec, StalePolicy},
         transfer,
     },
-    content::open_retrying_store,
     control::ensure_not_held,
-    fields::{find_inputs, is_command_job, reads_stdin, uses_work_directory},
-    history::HistoryClient,
-    image::CurrentImage,
-    source::{Chunk, Gap, Patience, ReadOptions, Stage},
-    submit::{request::SubmitRequest, upload::Upload},
+    history::{HistoryClient, content::open_retrying_store},
+    object::{
+        access::job_spec,
+        authorship::find_other_user,
+        fields::{find_inputs, is_command_job, reads_stdin, uses_work_directory},
+    },
+    results::source::{Chunk, Gap, Patience, ReadOptions, Stage},
+    submit::{image::CurrentImage, request::SubmitRequest, upload::Upload},
     suggestion::suggest,
     sweep::{
         ItemList, Remainder, Survey, Sweep, SweepBase, SweepPart, SweepRows, SweepRun, is_here,

@@ -21,13 +21,16 @@ use super::{
     files, hide_downloads, record,
 };
 use crate::{
-    access::find_annotation,
-    build::{
+    command::{
         rerun::{is_gang, runs_items_separately},
         spec::CommandSpec,
     },
-    image::{CurrentImage, choose_for_rerun},
-    submit::{request::SubmitRequest, upload::anchor_program},
+    object::access::find_annotation,
+    submit::{
+        image::{CurrentImage, choose_for_rerun},
+        request::SubmitRequest,
+        upload::anchor_program,
+    },
     sweep::{ItemList, Survey, Sweep},
 };
 

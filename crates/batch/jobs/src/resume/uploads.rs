@@ -20,10 +20,10 @@ use piecework_snapshot::{
 
 use super::{changes::Changes, files::Naming};
 use crate::{
-    access::find_annotation,
-    build::files::{read_patterns, read_relocation, write_relocation},
-    collect::{CONFLICTS_DIRECTORY, FAILED_DIRECTORY, choose_directory, enters_git},
+    command::files::{read_patterns, read_relocation, write_relocation},
     limits::MAX_CONCURRENT_DOWNLOADS,
+    object::access::find_annotation,
+    results::collect::{CONFLICTS_DIRECTORY, FAILED_DIRECTORY, choose_directory, enters_git},
     submit::upload::Upload,
     sweep::Survey,
 };

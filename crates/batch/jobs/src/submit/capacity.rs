@@ -10,9 +10,11 @@ use piecework_client::{
 };
 
 use crate::{
-    access::{job_spec, job_spec_mut, main_container, main_container_mut, pod_spec},
-    build::{cpus::Cpus, spec::CommandSpec},
-    requests::list_typed,
+    command::{cpus::Cpus, spec::CommandSpec},
+    object::{
+        access::{job_spec, job_spec_mut, main_container, main_container_mut, pod_spec},
+        requests::list_typed,
+    },
 };
 
 /// The default of `-j` if the nodes are unknown, and on Kubernetes, whose nodes also run other
@@ -164,9 +166,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        build::{command::build, sources::Source},
-        caller::Caller,
-        requests::decode,
+        command::{build::build, caller::Caller, sources::Source},
+        object::requests::decode,
     };
 
     fn node(cpus: &str, ready: &str) -> serde_json::Value {

@@ -15,11 +15,13 @@ use piecework_client::{
 use serde_json::{Value, json};
 
 use crate::{
-    access::job_spec_mut,
-    fields::{format_selector, is_command_job, owns},
     history::HistoryClient,
-    requests::decode,
-    source::{JobSource, Patience},
+    object::{
+        access::job_spec_mut,
+        fields::{format_selector, is_command_job, owns},
+        requests::decode,
+    },
+    results::source::{JobSource, Patience},
     sweep::{SweepPart, SweepRows},
 };
 

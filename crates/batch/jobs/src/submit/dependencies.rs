@@ -11,7 +11,11 @@ use piecework_client::untyped::{ApiClient, Failure, format_warning};
 use piecework_reconcile::job::conditions::find_true;
 use serde_json::{Value, json};
 
-use crate::{access::job_status, requests, suggestion::suggest, sweep::Sweep};
+use crate::{
+    object::{access::job_status, requests},
+    suggestion::suggest,
+    sweep::Sweep,
+};
 
 /// Returns a warning for each dependency that already has the wrong outcome. `jobs` must have
 /// their namespaces set, and may depend on each other.

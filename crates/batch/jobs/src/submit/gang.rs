@@ -17,10 +17,12 @@ use serde_json::json;
 
 use super::created::CreatedJob;
 use crate::{
-    access::{find_variable, main_container},
-    build::gang::{PORT_VARIABLE, build_service, update_variable, uses_gang},
-    fields::{MANAGED_BY_LABEL, MANAGER, uses_host},
-    requests::decode,
+    command::gang::{PORT_VARIABLE, build_service, update_variable, uses_gang},
+    object::{
+        access::{find_variable, main_container},
+        fields::{MANAGED_BY_LABEL, MANAGER, uses_host},
+        requests::decode,
+    },
 };
 
 /// Below torchrun's default, node ports and the kernel's ephemeral ports.

@@ -16,10 +16,11 @@ use super::{
     preflight::{HOST_REFUSED, find_boot_id, read_label},
 };
 use crate::{
-    access::{find_annotation, job_spec, main_container_mut, pod_spec_mut},
-    build::{command, gang::uses_gang, host},
-    caller::Caller,
-    fields::{HOSTNAME_LABEL, uses_host, uses_upload},
+    command::{build, caller::Caller, gang::uses_gang, host},
+    object::{
+        access::{find_annotation, job_spec, main_container_mut, pod_spec_mut},
+        fields::{HOSTNAME_LABEL, uses_host, uses_upload},
+    },
 };
 
 const NO_NODE_NOTE: &str = "the server has no node yet, so the Job waits for one";
@@ -87,7 +88,7 @@ pub(super) fn restrict_nodes(
         let node = node.as_ref().ok_or_else(|| {
             Failure::usage("--gang with --host must choose its node now; start an agent first")
         })?;
-        command::select_node(job, read_label(node, HOSTNAME_LABEL));
+        build::select_node(job, read_label(node, HOSTNAME_LABEL));
     }
     if must_wait {
         reporter.inform(NO_NODE_NOTE);
@@ -118,7 +119,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{access::pod_spec, caller::UnixUser, fields::encode, requests::decode};
+    use crate::{
+        command::caller::UnixUser,
+        object::{access::pod_spec, fields::encode, requests::decode},
+    };
 
     #[test]
     fn other_users_nodes_get_no_variables_and_nobody_becomes_root() {
@@ -139,7 +143,7 @@ mod tests {
             main_container_mut(&mut job).image =
                 Some(piecework_batch_api::host_process::IMAGE.into());
             host::set_secret(&mut job, Some("earlier"));
-            command::set_user(&mut job, &caller.user);
+            build::set_user(&mut job, &caller.user);
             restrict_nodes(&mut job, nodes.into(), &caller, false, &Silent).unwrap();
             let pod = encode(pod_spec(&job)).unwrap();
             assert_eq!(host::runs_as(&job, &caller), runs_as_caller);

@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 
 use super::created::CreatedJob;
 use crate::{
-    build::{
-        command::draw_name_suffix,
+    command::{
+        build::draw_name_suffix,
+        caller::Caller,
         host::{self, SecretData},
         notice, passed_variables, transfer,
     },
-    caller::Caller,
-    fields::{find_inputs, uses_host},
-    source::{Patience, Reconnect},
+    object::fields::{find_inputs, uses_host},
+    results::source::{Patience, Reconnect},
 };
 
 /// A ConfigMap or Secret that a submission has created, or has asked the server to create.

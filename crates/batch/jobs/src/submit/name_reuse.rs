@@ -11,10 +11,12 @@ use piecework_reconcile::batch::dependencies::find_pending;
 
 use super::request::SubmitRequest;
 use crate::{
-    authorship::find_other_user,
-    fields::is_command_job,
     history::HistoryClient,
-    requests::{delete_job, get_job, list_typed},
+    object::{
+        authorship::find_other_user,
+        fields::is_command_job,
+        requests::{delete_job, get_job, list_typed},
+    },
     suggestion::suggest_for,
     sweep::Sweep,
 };

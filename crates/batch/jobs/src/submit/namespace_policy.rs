@@ -14,7 +14,7 @@ use piecework_client::{
 };
 use serde_json::json;
 
-use crate::{
+use crate::object::{
     access::{pod_spec, pod_spec_mut},
     fields::{encode, uses_here, uses_host},
 };

@@ -14,12 +14,14 @@ use tokio::time::sleep;
 
 use super::{created::CreatedJob, preflight, request::SubmitRequest};
 use crate::{
-    access::pod_spec,
-    build::{host, notice},
-    fields::{HOSTNAME_LABEL, encode},
+    command::{host, notice},
     limits::WEBHOOK_POLL_INTERVAL,
-    requests::{decode, get_job},
-    why,
+    object::{
+        access::pod_spec,
+        fields::{HOSTNAME_LABEL, encode},
+        requests::{decode, get_job},
+    },
+    state::why,
 };
 
 /// Checks the caller's notice as if it were submitted with `--host`, and chooses its node.

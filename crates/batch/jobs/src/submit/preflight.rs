@@ -17,13 +17,21 @@ use piecework_client::{
 
 use super::{capacity::find_shortage, host_nodes, namespace_policy::NamespacePolicy, shell_probe};
 use crate::{
-    access::{main_container, main_container_mut, pod_spec},
-    build::{command, cpus::Cpus, portability, sources::Source, spec::CommandSpec},
-    caller::{Caller, UnixUser},
-    fields,
+    command::{
+        build,
+        caller::{Caller, UnixUser},
+        cpus::Cpus,
+        portability,
+        sources::Source,
+        spec::CommandSpec,
+    },
     history::HistoryClient,
-    requests::{decode, list_typed},
-    source::ensure_readable,
+    object::{
+        access::{main_container, main_container_mut, pod_spec},
+        fields,
+        requests::{decode, list_typed},
+    },
+    results::source::ensure_readable,
     submit::request::SubmitRequest,
 };
 
@@ -69,9 +77,9 @@ pub async fn check(
         }
     }
     if is_piecework {
-        crate::image::pin_import(client, job).await?;
+        crate::submit::image::pin_import(client, job).await?;
     } else {
-        crate::image::pin_registry_tag(client, job).await;
+        crate::submit::image::pin_registry_tag(client, job).await;
     }
     let policy = if fields::is_command_job(job) && !is_ephemeral_server {
         NamespacePolicy::fetch(client, job, is_piecework).await?
@@ -131,7 +139,7 @@ pub async fn check(
     }
     if let Some(caller) = caller.filter(|_| policy.has_account && fields::uses_here(job)) {
         // The node adds the account's groups. Their numbers mean other groups in the container.
-        command::set_user(job, &UnixUser { groups: Vec::new(), ..caller.user });
+        build::set_user(job, &UnixUser { groups: Vec::new(), ..caller.user });
     }
     let allows_host = policy.has_account || read_label(&node, HOST_PROCESSES_LABEL) == "true";
     if fields::uses_host(job) && !allows_host {
@@ -219,9 +227,9 @@ fn pin_to_local_node(
     };
     // A host process has the caller's real IDs on any node.
     if !fields::uses_host(job) {
-        command::set_user(job, user);
+        build::set_user(job, user);
     }
-    command::select_node(job, read_label(&node, fields::HOSTNAME_LABEL));
+    build::select_node(job, read_label(&node, fields::HOSTNAME_LABEL));
     Ok(node)
 }
 

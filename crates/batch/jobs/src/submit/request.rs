@@ -7,7 +7,7 @@ use std::{
 
 use piecework_images::engine::Engine;
 
-use crate::caller::Caller;
+use crate::command::caller::Caller;
 
 /// How messages name a server.
 #[derive(Clone)]

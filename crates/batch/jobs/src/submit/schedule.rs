@@ -18,14 +18,16 @@ use super::{
     request::SubmitRequest,
 };
 use crate::{
-    access::{find_annotation, job_spec},
-    authorship::find_other_user,
-    build::{
+    command::{
         schedule::{find_command_line, read_template},
         spec::CommandSpec,
     },
-    fields::{MANAGED_BY_LABEL, MANAGER, encode},
-    requests::{decode, get_cron_job, list_typed},
+    object::{
+        access::{find_annotation, job_spec},
+        authorship::find_other_user,
+        fields::{MANAGED_BY_LABEL, MANAGER, encode},
+        requests::{decode, get_cron_job, list_typed},
+    },
     suggestion::suggest,
 };
 

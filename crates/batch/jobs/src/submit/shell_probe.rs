@@ -12,11 +12,13 @@ use piecework_client::{
 use serde_json::{Value, json};
 
 use crate::{
-    access::{main_container_mut, pod_spec, pod_spec_mut},
-    fields::encode,
     limits::{SHELL_PROBE_INTERVAL, SHELL_PROBE_TIMEOUT},
-    requests::decode,
-    status::{find_main_state, find_startup_problems},
+    object::{
+        access::{main_container_mut, pod_spec, pod_spec_mut},
+        fields::encode,
+        requests::decode,
+        status::{find_main_state, find_startup_problems},
+    },
 };
 
 /// Returns whether the launcher of a translated Job is known to be unable to start.

@@ -17,11 +17,13 @@ use serde_json::json;
 use super::created::{CreatedJob, delete};
 use crate::{
     control::{can_cancel, request_cancellation},
-    fields::{is_command_job, owns},
     limits::MAX_CONCURRENT_DELETES,
-    requests::patch_job,
-    status::is_parallel,
-    watch::{Update, watch},
+    object::{
+        fields::{is_command_job, owns},
+        requests::patch_job,
+        status::is_parallel,
+        watch::{Update, watch},
+    },
 };
 
 const UNFINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed,spec.nodeName!=";

@@ -27,17 +27,21 @@ use serde_json::json;
 
 use super::inputs::{CreatedInput, create_secret};
 use crate::{
-    access::{
-        find_annotation, main_container, pod_spec, pod_spec_mut, remove_annotations, set_annotation,
-    },
-    build::{
+    command::{
+        caller::Caller,
         portability,
         transfer::{REQUIREMENT, insert_references, is_possible, wrap},
     },
-    caller::Caller,
-    content::{BUCKET_VARIABLE, open_bucket, parse_bucket_url},
-    fields::{
-        count_retries, encode, find_inputs, is_single_command, uses_batches, uses_work_directory,
+    history::content::{BUCKET_VARIABLE, open_bucket, parse_bucket_url},
+    object::{
+        access::{
+            find_annotation, main_container, pod_spec, pod_spec_mut, remove_annotations,
+            set_annotation,
+        },
+        fields::{
+            count_retries, encode, find_inputs, is_single_command, uses_batches,
+            uses_work_directory,
+        },
     },
 };
 

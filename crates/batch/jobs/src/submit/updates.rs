@@ -16,7 +16,7 @@ use piecework_client::{
 };
 
 use super::created::CreatedJob;
-use crate::watch::{Update, watch};
+use crate::object::watch::{Update, watch};
 
 /// A change that concerns a Job.
 pub enum WatchUpdate {

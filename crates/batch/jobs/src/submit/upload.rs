@@ -25,11 +25,15 @@ use super::{
     upload_cache,
 };
 use crate::{
-    access::{find_annotation, main_container_mut, set_annotation},
-    build::files::{PENDING_DIGEST, read_patterns, write_relocation},
-    caller::Caller,
-    content::open_retrying_store,
-    fields::{escape, find_program, uses_host},
+    command::{
+        caller::Caller,
+        files::{PENDING_DIGEST, read_patterns, write_relocation},
+    },
+    history::content::open_retrying_store,
+    object::{
+        access::{find_annotation, main_container_mut, set_annotation},
+        fields::{escape, find_program, uses_host},
+    },
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);

@@ -13,7 +13,7 @@ use std::{
 
 use piecework_content::Digest;
 
-use crate::caller::Caller;
+use crate::command::caller::Caller;
 
 const MAX_AGE_SECONDS: i64 = 30 * 24 * 3600;
 

@@ -9,9 +9,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{created::CreatedJob, notice};
 use crate::{
-    access::{find_annotation, job_status},
     limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT},
-    requests::get_job,
+    object::{
+        access::{find_annotation, job_status},
+        requests::get_job,
+    },
 };
 
 /// Why a webhook is not known to be delivered.

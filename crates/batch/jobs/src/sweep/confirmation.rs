@@ -13,9 +13,11 @@ use piecework_client::{
 };
 
 use crate::{
-    access::job_status,
-    requests::list_typed,
-    status::{is_false_success, lacks_launcher},
+    object::{
+        access::job_status,
+        requests::list_typed,
+        status::{is_false_success, lacks_launcher},
+    },
     suggestion::suggest_for,
 };
 

@@ -22,18 +22,20 @@ use serde_json::json;
 
 use super::{ItemList, Sweep, SweepPart, SweepRun, confirm_successes};
 use crate::{
-    access::{
-        find_variable, job_spec, job_spec_mut, job_status, main_container, set_annotation,
-        set_variable,
-    },
-    build::{
+    command::{
         rerun::{format_name, narrow, rename, runs_items_separately},
         spec::CommandSpec,
     },
     control::ensure_not_held,
-    fields::{find_inputs, is_command_job},
-    requests::get_job,
-    source::ensure_readable,
+    object::{
+        access::{
+            find_variable, job_spec, job_spec_mut, job_status, main_container, set_annotation,
+            set_variable,
+        },
+        fields::{find_inputs, is_command_job},
+        requests::get_job,
+    },
+    results::source::ensure_readable,
     suggestion::{suggest, suggest_for},
 };
 

@@ -32,7 +32,7 @@ pub use self::{
     rows::{SweepJob, SweepRows},
     run::{RunReader, SweepRun, add_archived_successes, recount_successes},
 };
-use crate::{history::HistoryClient, source::Patience};
+use crate::{history::HistoryClient, results::source::Patience};
 
 /// A Job and its reruns.
 pub struct Sweep {

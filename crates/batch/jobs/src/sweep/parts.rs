@@ -7,7 +7,7 @@ use piecework_batch_api::items::{ItemIndexes, ItemRules, LINES_KEY, Parameters};
 use piecework_client::untyped::Failure;
 
 use super::{Sweep, SweepRun};
-use crate::access::job_spec;
+use crate::object::access::job_spec;
 
 /// All items of a sweep at one time. A Job that is not Indexed has only the item 0.
 #[derive(Debug, Clone)]

@@ -13,7 +13,7 @@ use super::parts::SweepPart;
 use crate::{
     history::{HistoryClient, ReaderLease},
     limits::{ITEM_PAGE_ROWS, ITEM_PAGES_AHEAD},
-    source::{JobSource, Patience},
+    results::source::{JobSource, Patience},
 };
 
 /// One Job of a sweep, with the items to read from it.

@@ -25,11 +25,13 @@ use piecework_reconcile::{job::conditions::is_finished, ownership};
 use serde_json::{Value, json};
 
 use crate::{
-    access::{find_annotation, job_spec, pod_spec},
-    fields,
     history::{AttemptFilter, HistoryClient, identify_record},
-    requests::decode,
-    status::determine_outcome,
+    object::{
+        access::{find_annotation, job_spec, pod_spec},
+        fields,
+        requests::decode,
+        status::determine_outcome,
+    },
 };
 
 /// One Job of a sweep.

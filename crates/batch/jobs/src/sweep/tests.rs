@@ -15,9 +15,11 @@ use serde_json::{Value, json};
 
 use super::{ItemList, ItemSelection, Sweep};
 use crate::{
-    access::{find_annotation, job_spec, set_annotation},
-    requests::decode,
-    rerun::{RerunSpec, plan},
+    object::{
+        access::{find_annotation, job_spec, set_annotation},
+        requests::decode,
+    },
+    submit::rerun::{RerunSpec, plan},
 };
 
 const UID: &str = "11111111-1111-1111-1111-111111111111";

@@ -8,7 +8,7 @@ use piecework_client::{
 };
 use piecework_codec::Codec;
 use piecework_explain::{Blocker, Cause};
-use piecework_jobs::requests;
+use piecework_jobs::object::requests;
 use serde_json::{Value, json};
 
 use super::{rejection::describe_rejection, template::Template};

@@ -24,7 +24,7 @@ use futures::future::LocalBoxFuture;
 use host::CheckHost;
 use piecework_client::untyped::{ApiClient, Reporter, Silent, discovery::Resources};
 use piecework_explain::{Argument, Blocker, text::neutralize};
-use piecework_jobs::{build::spec::CommandSpec, submit::inputs};
+use piecework_jobs::{command::spec::CommandSpec, submit::inputs};
 
 use crate::{
     adapt::{self, Adaptations, overrides::FieldOverride},

@@ -17,8 +17,8 @@ use piecework_client::{
 };
 use piecework_explain::{Blocker, Cause, describe_operator_hold, kueue::WorkloadLookup, startup};
 use piecework_jobs::{
-    kueue,
-    requests::{self, list_typed},
+    object::requests::{self, list_typed},
+    state::kueue,
 };
 use piecework_reconcile::{
     job::{conditions::is_finished, template::build_pod},

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::gang;
 use piecework_batch_api::extensions::JobExtensions;
-use piecework_jobs::manifest::read_job;
+use piecework_jobs::object::manifest::read_job;
 use serde_json::{Value, json};
 
 use super::{admission::encode, template::Template};

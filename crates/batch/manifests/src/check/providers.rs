@@ -10,7 +10,7 @@ use piecework_api::{
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{Blocker, Cause};
 use piecework_images::ImageProblem;
-use piecework_jobs::fields::is_job;
+use piecework_jobs::object::fields::is_job;
 use serde_json::json;
 
 use super::template::Template;

@@ -7,7 +7,7 @@ use piecework_explain::{
     Argument, Blocker, Cause,
     text::{neutralize, quote},
 };
-use piecework_jobs::fields::is_job;
+use piecework_jobs::object::fields::is_job;
 
 use crate::{document::Document, finding::Finding};
 

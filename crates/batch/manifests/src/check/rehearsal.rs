@@ -15,8 +15,10 @@ use piecework_client::{
 };
 use piecework_explain::{Blocker, Cause, Placement, startup::find_job_blockers, text::neutralize};
 use piecework_jobs::{
-    fields::is_job,
-    requests::{self, list_typed},
+    object::{
+        fields::is_job,
+        requests::{self, list_typed},
+    },
     submit::{dependencies, inputs},
 };
 use piecework_reconcile::volumes::build_default_class;

@@ -10,7 +10,7 @@ use piecework_explain::{
     Argument, Blocker, Cause, spelling,
     text::{neutralize, quote},
 };
-use piecework_jobs::fields::is_job;
+use piecework_jobs::object::fields::is_job;
 use serde_json::Value;
 
 use super::{mistyped::find_mistyped, providers::find_kind};

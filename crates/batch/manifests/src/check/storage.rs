@@ -12,7 +12,7 @@ use piecework_client::{
     untyped::Failure,
 };
 use piecework_explain::{Blocker, Cause, predict_bindings};
-use piecework_jobs::requests::{self, list_typed};
+use piecework_jobs::object::requests::{self, list_typed};
 use serde_json::{Value, json};
 
 use super::{

@@ -6,7 +6,7 @@ use piecework_api::{
     gang, kinds,
 };
 use piecework_explain::Blocker;
-use piecework_jobs::{fields::is_job, requests};
+use piecework_jobs::object::{fields::is_job, requests};
 use serde_json::{Value, json};
 
 use crate::{finding::Finding, limits::MAX_CHECKED_REPLICAS, services::is_service};

@@ -9,7 +9,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::strategy::JOB_NAME_LABELS;
 use piecework_batch_api::extensions::JobExtensions;
-use piecework_jobs::requests;
+use piecework_jobs::object::requests;
 use serde_json::{Value, json};
 
 use crate::{definitions, document::Document, fields, stages::annotations::OrderAnnotations};

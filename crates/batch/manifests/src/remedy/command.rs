@@ -1,7 +1,7 @@
 //! Joins the user's command line and the suggested arguments.
 
 use piecework_explain::{Argument, text::neutralize};
-use piecework_jobs::build::preview::quote;
+use piecework_jobs::command::preview::quote;
 
 use crate::{document::Document, fields::list_containers};
 

@@ -1,7 +1,7 @@
 //! Guesses from a Job's commands, environment and configuration whether it connects to a Service.
 
 use piecework_client::{path::escape, untyped::ApiClient};
-use piecework_jobs::{fields::encode, submit::created::CreatedJob};
+use piecework_jobs::{object::fields::encode, submit::created::CreatedJob};
 use serde_json::Value;
 
 use crate::fields::{items, list_containers, read_data};

@@ -9,10 +9,8 @@ use piecework_client::{
 };
 use piecework_explain::{Blocker, Cause, startup};
 use piecework_jobs::{
-    fields::format_selector,
     limits::{MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT},
-    requests::decode,
-    status::find_startup_problems,
+    object::{fields::format_selector, requests::decode, status::find_startup_problems},
 };
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Parses the hook and ordering annotations of Helm, Argo CD, kapp, werf and kpt.
 
 use piecework_client::untyped::Failure;
-use piecework_jobs::fields::is_job;
+use piecework_jobs::object::fields::is_job;
 use serde_json::Value;
 
 use crate::document::Document;

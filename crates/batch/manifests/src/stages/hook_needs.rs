@@ -4,7 +4,7 @@
 
 use piecework_client::untyped::Failure;
 use piecework_explain::{Blocker, Cause};
-use piecework_jobs::fields::is_job;
+use piecework_jobs::object::fields::is_job;
 
 use super::annotations::{OrderAnnotations, parse_all};
 use crate::{

@@ -11,7 +11,10 @@ mod tests;
 use annotations::{OrderAnnotations, Phase, Rank};
 use piecework_batch_api::extensions::JobExtensions;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{fields::is_job, requests, submit::request::SubmitRequest};
+use piecework_jobs::{
+    object::{fields::is_job, requests},
+    submit::request::SubmitRequest,
+};
 use serde_json::json;
 
 use crate::{definitions::is_definition, document::Document, services::is_service, webhooks};

@@ -1,6 +1,6 @@
 //! Describes Jobs and CronJobs (spec/jobs.md 10.4, 10.5).
 
-use piecework_jobs::fields::format_selector;
+use piecework_jobs::object::fields::format_selector;
 use serde_json::Value;
 
 use super::{

@@ -17,7 +17,7 @@ use piecework_client::untyped::Failure;
 use piecework_explain::JobState;
 use piecework_jobs::{
     history::{AttemptFilter, HistoryClient, identify_record},
-    requests::get_cron_job,
+    object::requests::get_cron_job,
     scheduled_runs::{self, Named, check_argument},
     sweep::Sweep,
 };

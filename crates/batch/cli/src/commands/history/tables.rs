@@ -16,7 +16,7 @@ use piecework_explain::{
     text::{count, format_bytes, format_interval, neutralize, shorten},
 };
 use piecework_jobs::{
-    access::{find_annotation, job_spec, pod_spec},
+    object::access::{find_annotation, job_spec, pod_spec},
     sweep::Sweep,
 };
 

@@ -13,16 +13,20 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    access::{job_spec, job_status, pod_spec},
-    fields::{is_command_job, uses_batches},
     history::{AttemptFilter, HistoryClient, parse_job},
     limits::ITEM_PAGE_ROWS,
-    output::{
-        missing::{MissingOutput, suggest_rerun},
-        reader::{AttemptSelection, OutputOrder, OutputReader},
+    object::{
+        access::{job_spec, job_status, pod_spec},
+        fields::{is_command_job, uses_batches},
+        requests::{decode, has_pods},
     },
-    requests::{decode, has_pods},
-    source::{JobSource, Patience, ReadOptions},
+    results::{
+        output::{
+            missing::{MissingOutput, suggest_rerun},
+            reader::{AttemptSelection, OutputOrder, OutputReader},
+        },
+        source::{JobSource, Patience, ReadOptions},
+    },
     suggestion::suggest,
     sweep::{Sweep, SweepPart, SweepRows, SweepRun},
 };

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use piecework_batch_api::{history::Attempt, items::Parameters};
 use piecework_client::untyped::{Failure, format_warning};
 use piecework_explain::text::neutralize;
-use piecework_jobs::{
+use piecework_jobs::results::{
     output::{LineBuffer, reader::OutputSink},
     source::{Chunk, Output},
 };

@@ -4,7 +4,7 @@ mod tables;
 
 use clap::Args;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{queue::read_queue, suggestion::suggest};
+use piecework_jobs::{state::queue::read_queue, suggestion::suggest};
 use piecework_manifests::json::format_pretty;
 use serde_json::json;
 

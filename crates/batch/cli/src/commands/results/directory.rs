@@ -14,9 +14,9 @@ use std::{
 use piecework_batch_api::items::ItemIndexes;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
-use piecework_jobs::{
+use piecework_jobs::results::{
+    ItemOutcome, ItemResult,
     collect::{PartialDirectory, have_same_bytes},
-    results::{ItemOutcome, ItemResult},
 };
 use piecework_logs::Stream;
 use tempfile::NamedTempFile;

@@ -12,10 +12,12 @@ use piecework_batch_api::items::Parameters;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::{count, neutralize};
 use piecework_jobs::{
-    collect::{Downloader, stores_files},
-    results::ResultReader,
+    results::{
+        ResultReader,
+        collect::{Downloader, stores_files},
+        source::Patience,
+    },
     scheduled_runs::{check_argument, resolve_to_job},
-    source::Patience,
 };
 use piecework_logs::Stream;
 

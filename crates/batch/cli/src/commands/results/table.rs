@@ -8,11 +8,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::ValueEnum;
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_explain::text::neutralize;
-use piecework_jobs::{
+use piecework_jobs::results::{
+    fields::{FieldScanner, FieldValue, MAX_FIELD_BYTES, MAX_FIELDS, MAX_LINE_BYTES, SortKey},
     output::list_spool_directories,
-    results::fields::{
-        FieldScanner, FieldValue, MAX_FIELD_BYTES, MAX_FIELDS, MAX_LINE_BYTES, SortKey,
-    },
 };
 use rustix::fs::{Access, access};
 use serde_json::{Value, json};

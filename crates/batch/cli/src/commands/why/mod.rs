@@ -12,8 +12,8 @@ use piecework_jobs::{
     history::{HistoryClient, parse_job},
     limits::WHY_MAX_EXAMPLES,
     scheduled_runs::{self, Named, check_argument},
-    service_pods::ALL_SERVICES,
-    why,
+    state::why,
+    submit::service_pods::ALL_SERVICES,
 };
 use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};

@@ -15,11 +15,13 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
-    fields::{has_terminal, owns, reads_stdin},
     limits::CLEANUP_TIMEOUT,
-    status::find_main_state,
+    object::{
+        fields::{has_terminal, owns, reads_stdin},
+        status::find_main_state,
+        watch::{Update, watch},
+    },
     submit::created::CreatedJob,
-    watch::{Update, watch},
 };
 use piecework_streaming::{
     CommandClient, ExitError, Outgoing, StreamOptions,

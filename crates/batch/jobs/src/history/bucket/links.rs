@@ -19,7 +19,7 @@ use super::{
     error::{BucketError, Result},
     records::CONCURRENT_READS,
 };
-use crate::{access::find_annotation, requests::decode};
+use crate::object::{access::find_annotation, requests::decode};
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 

@@ -33,10 +33,12 @@ use super::{
     status,
 };
 use crate::{
-    access::find_annotation,
-    fields::{encode, find_inputs},
-    requests::{decode, get_job},
-    status::determine_outcome,
+    object::{
+        access::find_annotation,
+        fields::{encode, find_inputs},
+        requests::{decode, get_job},
+        status::determine_outcome,
+    },
     suggestion::suggest_for,
 };
 

@@ -24,7 +24,7 @@ use tokio::sync::Mutex;
 
 pub use self::error::BucketError;
 use self::mirror::Mirror;
-use crate::{content::BUCKET_VARIABLE, status::determine_outcome};
+use crate::{history::content::BUCKET_VARIABLE, object::status::determine_outcome};
 
 type ArchiveResult<T> = piecework_history::Result<T>;
 /// The zstd frames of an attempt's output, and their size in bytes.

@@ -20,7 +20,7 @@ use piecework_batch_api::{
 };
 
 use super::records::{Tallies, mark_lost};
-use crate::{
+use crate::object::{
     access::{job_spec, job_status, main_container},
     fields::count_retries,
     status::determine_outcome,
@@ -200,7 +200,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::requests::decode;
+    use crate::object::requests::decode;
 
     /// Returns a Job with the items 11 to 15 in batches of two, and one retry.
     fn build_job(status: &Value) -> Job {

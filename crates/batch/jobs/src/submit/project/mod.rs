@@ -23,15 +23,17 @@ use piecework_snapshot::{IGNORE_FILE, SkipReason, Skipped, relocation::Relocatio
 
 use self::paths::PathFinder;
 use crate::{
-    access::main_container,
-    build::{
+    command::{
+        caller::Caller,
         files::read_relocation,
         host::runs_as,
         passed_variables,
         preview::{format_command, replace_all, visit_commands},
     },
-    caller::Caller,
-    fields::{unescape, uses_host},
+    object::{
+        access::main_container,
+        fields::{unescape, uses_host},
+    },
 };
 
 /// What separates a path from the rest of an option or script.

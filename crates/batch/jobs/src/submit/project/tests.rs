@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::*;
 use crate::{
-    build::{command::build, spec::CommandSpec},
+    command::{build::build, spec::CommandSpec},
     submit::upload::Upload,
 };
 

@@ -1,0 +1,348 @@
+//! Derives a new Job from a finished one.
+
+use k8s_openapi::api::{
+    batch::v1::{Job, JobSpec},
+    core::v1::ConfigMap,
+};
+use kube::{ResourceExt, core::ObjectMeta};
+use piecework_api::{
+    gang::min_count,
+    names::MAX_LABEL_BYTES,
+    strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+};
+use piecework_batch_api::{
+    extensions,
+    files::UPLOAD_ANNOTATION,
+    image_pin::IMAGE_ANNOTATION,
+    items::{
+        ItemIndexes, RERUN_OF_ANNOTATION,
+        batch::{BATCH_ANNOTATION, BatchSize, ITEM_TIMEOUT_ANNOTATION},
+        steering,
+    },
+    run_time::DEFAULT_RUN_TIME_ANNOTATION,
+    sweep::{
+        Continuation, DIRECTORY_ANNOTATION, MANIFESTS_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL,
+        SWEEP_ANNOTATION,
+    },
+    transfer::NEXT_RERUN_ANNOTATION,
+    variables::has_unreadable_input,
+};
+use piecework_client::untyped::Failure;
+use piecework_snapshot::relocation::Relocation;
+
+use super::{
+    arguments::has_placeholder_for,
+    build,
+    cpus::{self, Cpus},
+    execution, files, gang, portability,
+    sources::{Grid, Source},
+    spec::CommandSpec,
+    validate::validate,
+};
+use crate::{
+    command::caller::Caller,
+    object::{
+        access::{
+            find_annotation, job_spec, job_spec_mut, main_container, main_container_mut,
+            remove_annotations, remove_keys, set_annotation,
+        },
+        fields::{
+            has_terminal, is_command_job, is_single_command, make_stdin_unreadable, open_stdin,
+            reads_stdin, uses_host, uses_work_directory,
+        },
+    },
+    sweep::ItemList,
+};
+
+/// The most that the indexes of a Job can take of the 256 KiB for all its annotations.
+const MAX_INDEXES_BYTES: usize = 240 << 10;
+/// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
+/// stay, for the server to check and replace.
+const STALE_ANNOTATIONS: [&str; 15] = [
+    ITEM_TIMEOUT_ANNOTATION,
+    steering::CANCELLED_ITEMS_ANNOTATION,
+    RERUN_OF_ANNOTATION,
+    SWEEP_ANNOTATION,
+    MANIFESTS_ANNOTATION,
+    NEXT_RERUN_ANNOTATION,
+    "kubectl.kubernetes.io/last-applied-configuration",
+    "batch.kubernetes.io/cronjob-scheduled-timestamp",
+    "cronjob.kubernetes.io/instantiate",
+    extensions::CANCEL_ANNOTATION,
+    extensions::STOP_SIGNAL_ANNOTATION,
+    extensions::intervention::HELD_BY_ANNOTATION,
+    extensions::intervention::CANCELLED_BY_ANNOTATION,
+    extensions::intervention::ITEMS_CANCELLED_BY_ANNOTATION,
+    extensions::ORIGINAL_DEADLINE_ANNOTATION,
+];
+/// Labels and annotations that tie a Job or its Pods to one admission by Kueue.
+const KUEUE_ADMISSION_KEYS: [&str; 5] = [
+    "kueue.x-k8s.io/cluster-queue-name",
+    "kueue.x-k8s.io/local-queue-name",
+    "kueue.x-k8s.io/podset",
+    "kueue.x-k8s.io/prebuilt-workload-name",
+    "kueue.x-k8s.io/workload",
+];
+
+/// Returns whether `changes` require building the Job again from its recorded options. Other
+/// changes, such as a new memory limit, can be applied to a copy of any Job.
+pub fn needs_rebuild(earlier: &Job, changes: &CommandSpec) -> bool {
+    let CommandSpec { name, image, upload, is_queued, execution, policies, .. } = changes.clone();
+    let image = image.filter(|_| !uses_host(earlier));
+    let upload = upload.filter(|_| uses_work_directory(earlier));
+    // Placeholders in variables also decide whether the values are appended to the command.
+    let recorded = CommandSpec::from_job(earlier).unwrap_or_default().execution.env;
+    let replaced =
+        recorded.iter().filter(|(name, _)| execution.list_variables().any(|new| new == name));
+    let has_template = replaced.chain(&execution.env).any(|(_, value)| {
+        // The second form finds an escaped placeholder, whose braces the builder must halve.
+        has_placeholder_for(earlier, value)
+            || has_placeholder_for(earlier, &value.replace("{{", "{"))
+    });
+    has_template
+        || *changes
+            != CommandSpec {
+                name,
+                image,
+                upload,
+                is_queued,
+                execution,
+                policies,
+                ..CommandSpec::default()
+            }
+}
+
+/// What a rerun is made from. The resulting Job has all items of the sweep. The caller then selects
+/// the items to run, and links the Job to the sweep.
+pub struct Template<'a> {
+    pub newest: &'a Job,
+    /// The last Job that ran all items.
+    pub first: &'a Job,
+    /// The items of the sweep, with their input lines.
+    pub items: &'a ItemList,
+}
+
+impl Template<'_> {
+    /// Returns new inputs, and a copy of the newest Job with `changes`, apart from its image and upload.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `changes` do not suit the Job.
+    pub fn copy(
+        &self,
+        changes: &CommandSpec,
+        caller_cpus: u32,
+        random: [u8; 5],
+    ) -> Result<(Vec<ConfigMap>, Job), Failure> {
+        let mut job = copy_definition(self.newest);
+        portability::restore(&mut job);
+        if let Some(timeout) = steering::find_annotated_timeout(&self.newest.metadata) {
+            execution::set_timeout(&mut job, timeout)?;
+        }
+        let inputs = match &self.items.lines[..] {
+            [] => Vec::new(),
+            lines => build::store_lines(&mut job, lines, random)?,
+        };
+        let spec = job_spec_mut(&mut job);
+        let whole = job_spec(self.first);
+        let earlier_successes = Continuation::from_job(self.first).succeeded;
+        spec.completions =
+            whole.completions.map(|own| own.saturating_add_unsigned(earlier_successes));
+        spec.success_policy.clone_from(&whole.success_policy);
+        // With the earlier `--max-fails`, the same items would stop the Job before the rest ran.
+        spec.max_failed_indexes = whole.max_failed_indexes.filter(|_| !is_command_job(self.newest));
+        if ItemIndexes::from_job(self.newest).is_some() {
+            execution::set_items(&mut job, &self.items.indexes)?;
+        }
+        if gang::uses_gang(&job) {
+            gang::check_execution(&changes.execution)?;
+        }
+        execution::apply(&mut job, &changes.execution, caller_cpus)?;
+        build::apply_policies(&mut job, &changes.policies);
+        if let Ok(options) = CommandSpec::from_job(self.newest) {
+            let options = options.merge(changes)?;
+            if options.takes_default_cpu() {
+                cpus::request_default(&mut job);
+            }
+            execution::apply_default_batches(&mut job, &options);
+            options.record(&mut job);
+        } else if changes.execution.cpus == Some(Cpus::All) {
+            return Err(Failure::usage("--cpus all is only for commands; give a number"));
+        }
+        Ok((inputs, job))
+    }
+
+    /// Like [`Self::copy`], but builds the Job from its recorded options. `grid` has the items of any
+    /// sources in `changes`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no `caller` or the Job has no options, or if the result is invalid.
+    pub fn rebuild(
+        &self,
+        changes: &CommandSpec,
+        mut grid: Option<Grid>,
+        caller: Option<&Caller>,
+        random: [u8; 5],
+    ) -> Result<(Vec<ConfigMap>, Job), Failure> {
+        let name = Continuation::from_job(self.newest).name;
+        let refuse = |reason: &str| {
+            Failure::usage(format!(
+                "cannot change the command, items or files of job/{name}, because {reason}; start \
+                 a new Job with `piecework run`"
+            ))
+        };
+        let recorded = CommandSpec::from_job(self.newest);
+        let mut options = recorded.map_err(|error| refuse(&error.to_string()))?.merge(changes)?;
+        if !options.set.is_empty() {
+            return Err(refuse("the fields from its --set would be lost"));
+        }
+        let caller = caller.ok_or_else(|| refuse("it is another user's"))?;
+        let directory = find_annotation(self.newest, DIRECTORY_ANNOTATION).map(Into::into);
+        let caller = Caller { directory, ..caller.clone() };
+        options.name = Some(name);
+        options.sources = changes.sources.clone();
+        let keeps_items = changes.sources.is_empty() && runs_items_separately(self.newest);
+        if keeps_items && self.items.lines.is_empty() {
+            options.sources = vec![Source::Array(self.items.indexes.clone())];
+        } else if keeps_items {
+            options.sources = vec![Source::Lines { file: String::new(), is_null_separated: false }];
+            grid = Some(Grid::from_lines(&self.items.parameters, &self.items.lines));
+        }
+        gang::check_options(&options)?;
+        let (inputs, mut job) = build::build(&options, grid.as_ref(), &caller, random)?;
+        if keeps_items {
+            execution::set_items(&mut job, &self.items.indexes)?;
+        }
+        if let Some(directory) = options.upload.as_ref().or(caller.directory.as_ref()) {
+            files::mirror_output_directories(&mut job, directory);
+        }
+        self.keep_submitted(&mut job, &options);
+        Ok((inputs, job))
+    }
+
+    /// Copies from the newest Job what is not part of its options: the exact image, the uploaded
+    /// snapshot with its links, the `--on-failure` command and the use of standard input.
+    fn keep_submitted(&self, job: &mut Job, options: &CommandSpec) {
+        let keeps_image = !options.host && !uses_host(self.newest);
+        if keeps_image {
+            main_container_mut(job).image.clone_from(&main_container(self.newest).image);
+        }
+        for (key, is_kept) in [
+            (IMAGE_ANNOTATION, keeps_image),
+            (UPLOAD_ANNOTATION, options.upload.is_some()),
+            (extensions::ON_FAILURE_ANNOTATION, true),
+        ] {
+            if let Some(value) = find_annotation(self.newest, key).filter(|_| is_kept) {
+                set_annotation(job, key, value);
+            }
+        }
+        if options.upload.is_some() {
+            let links = files::read_relocation(self.newest).links;
+            files::write_relocation(job, &Relocation { links, ..files::read_relocation(job) });
+        }
+        if reads_stdin(self.newest) && is_single_command(job) {
+            open_stdin(job, has_terminal(self.newest));
+        } else if has_unreadable_input(main_container(self.newest)) && !reads_stdin(job) {
+            make_stdin_unreadable(job);
+        }
+    }
+}
+
+/// Returns whether some items of `job` can run without the others.
+pub fn runs_items_separately(job: &Job) -> bool {
+    ItemIndexes::from_job(job).is_some() && !is_gang(job)
+}
+
+pub(crate) fn is_gang(job: &Job) -> bool {
+    min_count(job_spec(job)).is_some() || gang::uses_gang(job)
+}
+
+/// Checks `--index` against a Job that has all items of the sweep `name`.
+pub(crate) fn check_indexes(job: &Job, name: &str, items: &ItemIndexes) -> Result<(), Failure> {
+    let problem = match ItemIndexes::from_job(job) {
+        _ if is_gang(job) => "is a gang, whose members only run together; remove --index".into(),
+        None => "is not an Indexed Job; remove --index".into(),
+        Some(all) => match items.iter().find(|index| !all.contains(*index)) {
+            Some(index) => format!("has no item {index}; choose from {all}"),
+            None => return Ok(()),
+        },
+    };
+    Err(Failure::usage(format!("job/{name} {problem}")))
+}
+
+/// Makes `job` run only `items`.
+///
+/// # Errors
+///
+/// Fails if they do not fit into an annotation.
+pub fn narrow(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
+    if items.to_string().len() > MAX_INDEXES_BYTES {
+        return Err(Failure::usage(format!(
+            "the {} items to run are too scattered for one Job; keep the input in the same order, \
+             or run a part of them with `piecework rerun --index`",
+            items.len()
+        )));
+    }
+    if ItemIndexes::from_job(job).as_ref() != Some(items) {
+        // A success policy counts and names the original completions, so it is wrong for a subset.
+        job_spec_mut(job).success_policy = None;
+    }
+    if items.len() == 1 && uses_host(job) && BatchSize::from_job(job) == Some(BatchSize::Auto) {
+        // A single item runs without a batch, because only then can its output exceed the node's
+        // free disk space.
+        remove_annotations(job, &[BATCH_ANNOTATION]);
+    }
+    execution::set_items(job, items)
+}
+
+/// Returns `SWEEP-rerun-NUMBER`, shortened so that the Pod hostnames of `job` have room for their
+/// index.
+pub fn format_name(job: &Job, sweep: &str, number: u32) -> String {
+    let suffix = format!("{NAME_INFIX}{number}");
+    let last_index = ItemIndexes::from_job(job).and_then(|items| items.last());
+    let index_bytes = last_index.map_or(0, |index| format!("-{index}").len());
+    let base: String = sweep.chars().take(MAX_LABEL_BYTES - suffix.len() - index_bytes).collect();
+    format!("{}{suffix}", base.trim_end_matches(['-', '.']))
+}
+
+/// Gives a new Job its final name. Fails if its Pods would not find each other, or it is invalid.
+pub(crate) fn rename(job: &mut Job, name: &str) -> Result<(), Failure> {
+    let earlier = job.metadata.name.replace(name.to_owned()).unwrap_or_default();
+    gang::rename_members(job, &earlier)?;
+    if is_command_job(job) { validate(job) } else { Ok(()) }
+}
+
+/// Copies a Job without its UID, generated fields and state.
+fn copy_definition(earlier: &Job) -> Job {
+    let mut metadata = ObjectMeta {
+        name: Some(earlier.name_any()),
+        labels: earlier.metadata.labels.clone(),
+        annotations: earlier.metadata.annotations.clone(),
+        ..ObjectMeta::default()
+    };
+    let mut spec = JobSpec {
+        selector: None,
+        manual_selector: None,
+        suspend: None,
+        ..job_spec(earlier).clone()
+    };
+    if extensions::is_cancelled_by_deadline(earlier) {
+        let original = find_annotation(earlier, extensions::ORIGINAL_DEADLINE_ANNOTATION);
+        spec.active_deadline_seconds = original.and_then(|seconds| seconds.parse().ok());
+    }
+    // The server applies its current default.
+    if find_annotation(earlier, DEFAULT_RUN_TIME_ANNOTATION).is_some()
+        && let Some(pod) = &mut spec.template.spec
+    {
+        pod.active_deadline_seconds = None;
+    }
+    for metadata in spec.template.metadata.iter_mut().chain([&mut metadata]) {
+        remove_keys(&mut metadata.labels, &[JOB_NAME_LABELS, CONTROLLER_UID_LABELS].concat());
+        remove_keys(&mut metadata.labels, &KUEUE_ADMISSION_KEYS);
+        remove_keys(&mut metadata.annotations, &KUEUE_ADMISSION_KEYS);
+    }
+    remove_keys(&mut metadata.labels, &[RERUN_OF_LABEL]);
+    remove_keys(&mut metadata.annotations, &STALE_ANNOTATIONS);
+    Job { metadata, spec: Some(spec), status: None }
+}
