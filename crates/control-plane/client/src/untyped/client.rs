@@ -33,6 +33,7 @@ pub struct ApiClient {
     reported_warnings: Arc<Mutex<BTreeSet<String>>>,
     server_arguments: Arc<[String]>,
     is_piecework: Arc<OnceCell<bool>>,
+    shared: Arc<Mutex<Extensions>>,
 }
 
 impl ApiClient {
@@ -44,6 +45,7 @@ impl ApiClient {
             reported_warnings: Arc::default(),
             server_arguments: Arc::default(),
             is_piecework: Arc::default(),
+            shared: Arc::default(),
         }
     }
 
@@ -110,6 +112,12 @@ impl ApiClient {
             Ok(response["gitVersion"].as_str().is_some_and(version::is_piecework))
         };
         self.is_piecework.get_or_try_init(ask).await.copied()
+    }
+
+    /// Returns the `T` that this client shares with its clones, in which a higher layer keeps what
+    /// belongs to the connection.
+    pub fn share<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        self.shared.lock().get_or_insert_default::<Arc<T>>().clone()
     }
 
     /// Sends a GET request.
