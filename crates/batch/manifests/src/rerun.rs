@@ -1,13 +1,13 @@
 //! Combines a rerun with the objects that it needs.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_batch_api::{files::UPLOAD_ANNOTATION, sweep::find_manifests};
+use piecework_batch_api::{attempts::is_command, files::UPLOAD_ANNOTATION, sweep::find_manifests};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     command::{host::runs_as, passed_variables, references, sources::read_on_thread},
     object::{
         authorship::find_other_user,
-        fields::{encode, is_command_job, reads_stdin, uses_upload},
+        fields::{encode, reads_stdin, uses_upload},
         manifest::write_job,
         requests::decode,
     },
@@ -54,7 +54,7 @@ pub async fn prepare(
     }
     let caller = request.caller.as_ref();
     if files.is_empty() && request.is_ephemeral_server {
-        if !is_command_job(&sweep.newest.job) {
+        if !is_command(&sweep.newest.job.metadata) {
             client.inform("repeating the Job as it was; after editing it, use `piecework run`");
         }
         files = find_manifests(&sweep.newest.job).unwrap_or_default();

@@ -14,6 +14,7 @@ use k8s_openapi::api::{
 };
 use kube::ResourceExt;
 use piecework_batch_api::{
+    attempts::is_command,
     items::batch::{BATCH_ANNOTATION, find_conflicts},
     sweep::{MANIFESTS_ANNOTATION, find_original_uid, uses_resume},
 };
@@ -35,7 +36,7 @@ use piecework_jobs::{
     object::{
         access::set_annotation,
         authorship::find_other_user,
-        fields::{is_command_job, is_job, reads_stdin, uses_host},
+        fields::{is_job, reads_stdin, uses_host},
         manifest::{read_job, write_job},
         requests::{decode, get_job},
         status::determine_outcome,
@@ -392,7 +393,7 @@ impl<'a> Submission<'a> {
             let caller = self.check_caller(&job, &typed, reporter).await?;
             gang::assign_port(client, &mut typed).await?;
             // A scheduled run joins the queue when it is due.
-            if is_command_job(&typed)
+            if is_command(&typed.metadata)
                 && !self.request.is_ephemeral_server
                 && self.schedule.is_none()
             {
@@ -428,7 +429,7 @@ impl<'a> Submission<'a> {
         }
         let server = (self.request.server.as_ref())
             .map(|server| format!(" {}", server.describe(&created.object.namespace)));
-        let name = match is_command_job(&created.job) {
+        let name = match is_command(&created.job.metadata) {
             true => format!("job/{}", created.object.name),
             false => created.object.qualified_name(),
         };

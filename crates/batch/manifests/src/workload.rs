@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::kinds::explain_unsupported;
 use piecework_batch_api::{
+    attempts::is_command,
     extensions::{Notice, OOM_MEMORY_CAP_ANNOTATION},
     items::{ItemIndexes, RERUN_OF_ANNOTATION},
     sweep::{Continuation, DIRECTORY_ANNOTATION},
@@ -354,7 +355,7 @@ impl Workload {
 
     /// Returns whether this is one Job that was made from options.
     pub fn is_command(&self) -> bool {
-        self.decode_only_job().as_ref().is_some_and(fields::is_command_job)
+        self.decode_only_job().as_ref().is_some_and(|job| is_command(&job.metadata))
     }
 
     /// Returns whether each Pod has only the container of a command.
@@ -437,7 +438,7 @@ impl Workload {
             if let Some(notice) = notice::find_own(job, caller).filter(|_| !self.is_generated) {
                 warn(&format!("if this Job fails, this runs as you: {}", notice.command));
             }
-            let is_new = self.is_generated && self.base.is_none() && fields::is_command_job(job);
+            let is_new = self.is_generated && self.base.is_none() && is_command(&job.metadata);
             match (caller.stdin, fields::reads_stdin(job)) {
                 (StdinKind::Null, true) if !is_new => {
                     return Err(RunError::rejected(
@@ -457,7 +458,7 @@ impl Workload {
                     fields::open_stdin(job, false)
                 }
                 (StdinKind::Data, false) if is_new => fields::make_stdin_unreadable(job),
-                (StdinKind::Data, false) if self.base.is_some() && fields::is_command_job(job) => {
+                (StdinKind::Data, false) if self.base.is_some() && is_command(&job.metadata) => {
                     fields::make_stdin_unreadable(job)
                 }
                 _ => {}
@@ -478,7 +479,7 @@ impl Workload {
         objects.extend(self.documents.into_iter().map(|document| document.object));
         for object in &mut objects {
             if let Some(job) = &mut read_job(object)
-                && (fields::is_command_job(job)
+                && (is_command(&job.metadata)
                     || find_annotation(job, RERUN_OF_ANNOTATION).is_some())
             {
                 prepare_export(job, &self.sources, reporter);

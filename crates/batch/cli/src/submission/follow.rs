@@ -16,7 +16,7 @@ use piecework_api::{
     reserved::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON},
 };
 use piecework_batch_api::{
-    attempts::derive_attempts,
+    attempts::{derive_attempts, is_command},
     extensions::{DEPENDENCIES_MET_CONDITION, Notice},
     history::JobOutcome,
     launcher,
@@ -40,10 +40,7 @@ use piecework_jobs::{
     limits::CLEANUP_TIMEOUT,
     object::{
         access::{job_spec, job_status},
-        fields::{
-            find_program, has_terminal, is_command_job, is_single_command, owns, reads_stdin,
-            uses_host,
-        },
+        fields::{find_program, has_terminal, is_single_command, owns, reads_stdin, uses_host},
         requests::{decode, list_typed},
         status::{
             ProblemKey, count_items, describe_startup_problems, determine_outcome, find_main_state,
@@ -124,7 +121,7 @@ impl FollowedJob {
 
     /// A command's user has chosen its retries, and gets other advice about early failures.
     fn note_failure(&mut self) {
-        if self.first_failure == FirstFailure::None && !is_command_job(&self.job) {
+        if self.first_failure == FirstFailure::None && !is_command(&self.job.metadata) {
             self.first_failure = FirstFailure::Due;
         }
     }
@@ -377,7 +374,7 @@ impl JobFollower {
         if let Some(counts) = counts.filter(|counts| self.is_interactive && counts.total > 1) {
             progress.set_counts(counts);
         } else if job.last_status_line != status_line
-            && (self.is_interactive || !is_command_job(&job.job))
+            && (self.is_interactive || !is_command(&job.job.metadata))
         {
             job.last_status_line.clone_from(&status_line);
             progress.set_status(status_line);
@@ -414,7 +411,7 @@ impl JobFollower {
     fn report_failed_create(&mut self, index: usize, event: &Event, progress: &Progress) {
         let name = self.jobs[index].created.format_title();
         let message = event.message.as_deref().unwrap_or_default();
-        let is_command = is_command_job(&self.jobs[index].job);
+        let is_command = is_command(&self.jobs[index].job.metadata);
         let action = if is_command { "start an item" } else { "create a Pod" };
         // Quoted parts include the Pod's generated name.
         let key: String = message.split('"').step_by(2).collect();
@@ -472,7 +469,7 @@ impl JobFollower {
         if let Some(fault) = condition(pod, "DisruptionTarget")
             && let (Some(reason), Some(message)) = (&fault.reason, &fault.message)
             && phase(pod) == "Failed"
-            && is_command_job(&job.job)
+            && is_command(&job.job.metadata)
             && job.outcome.is_none()
         {
             let note =
@@ -646,7 +643,7 @@ impl JobFollower {
     pub fn suggest_reader(&self) -> String {
         let readers = self.jobs.iter().map(|FollowedJob { job, created, .. }| {
             let object = &created.object;
-            match is_command_job(job) {
+            match is_command(&job.metadata) {
                 true => super::suggest_results(&self.client, object),
                 false => suggest_for(
                     &self.client,

@@ -7,11 +7,12 @@ use std::{future::pending, pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, future::join};
 use nix::sys::signal::Signal;
+use piecework_batch_api::attempts::is_command;
 use piecework_client::untyped::Reporter;
 use piecework_explain::text::count;
 use piecework_jobs::{
     limits::CLEANUP_TIMEOUT,
-    object::{access::pod_spec, fields::is_command_job},
+    object::access::pod_spec,
     submit::{
         created::CreatedJob,
         stop::{force_delete_pods, stop_jobs_and_wait},
@@ -41,7 +42,7 @@ pub async fn stop(
         let grace_period =
             jobs.iter().filter_map(|job| pod_spec(&job.job).termination_grace_period_seconds).max();
         let grace_period = grace_period.unwrap_or_default();
-        let are_commands = jobs.iter().all(|job| is_command_job(&job.job));
+        let are_commands = jobs.iter().all(|job| is_command(&job.job.metadata));
         let parts = if are_commands { "items" } else { "Pods" };
         if signal.is_some() {
             progress.inform(&format!(

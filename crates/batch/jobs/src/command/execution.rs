@@ -11,6 +11,7 @@ use piecework_api::{
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
 use piecework_batch_api::{
+    attempts::is_command,
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
     extensions::{
         OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION,
@@ -33,7 +34,7 @@ use crate::object::{
         find_annotation, find_limit, job_spec, job_spec_mut, main_container, main_container_mut,
         pod_spec, pod_spec_mut, remove_annotations, set_annotation, set_resource,
     },
-    fields::{escape, find_inputs, is_command_job},
+    fields::{escape, find_inputs},
 };
 
 /// The first and the longest retry delay of a command Job.
@@ -100,10 +101,10 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec, caller_cpus: u32) -> Result
     for container in &mut pod.containers {
         apply_to_container(container, options, caller_cpus);
     }
-    if is_command_job(job) {
+    if is_command(&job.metadata) {
         threads::update_defaults(main_container_mut(job), |_| false);
     }
-    if is_command_job(job) && (options.retries > Some(0) || options.max_memory.is_some()) {
+    if is_command(&job.metadata) && (options.retries > Some(0) || options.max_memory.is_some()) {
         for (annotation, delay) in BACKOFF {
             set_annotation(job, annotation, delay);
         }

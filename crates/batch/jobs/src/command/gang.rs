@@ -6,7 +6,7 @@ use k8s_openapi::api::{
 };
 use kube::ResourceExt;
 use piecework_api::pod::condition;
-use piecework_batch_api::items::COMPLETION_INDEX_ANNOTATION;
+use piecework_batch_api::{attempts::is_command, items::COMPLETION_INDEX_ANNOTATION};
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use crate::object::{
         add_reference, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
         pod_spec, pod_spec_mut, select_field,
     },
-    fields::{MANAGED_BY_LABEL, MANAGER, is_command_job, uses_host},
+    fields::{MANAGED_BY_LABEL, MANAGER, uses_host},
 };
 
 const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
@@ -31,7 +31,7 @@ pub(super) const SLOTS_VARIABLE: &str = "PIECEWORK_GANG_SLOTS";
 
 /// Returns whether the Job was built with `--gang`.
 pub fn uses_gang(job: &Job) -> bool {
-    is_command_job(job) && find_variable(main_container(job), PORT_VARIABLE).is_some()
+    is_command(&job.metadata) && find_variable(main_container(job), PORT_VARIABLE).is_some()
 }
 
 /// Explains what it means for a gang on Kubernetes if `pod` does not fit on any node. `cancel`

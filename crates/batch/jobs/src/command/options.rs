@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::{
+    attempts::is_command,
     items::raw_bytes,
     sweep::{COMMAND_LINE_ANNOTATION, OPTIONS_ANNOTATION},
 };
@@ -20,7 +21,7 @@ use super::{
 };
 use crate::object::{
     access::{find_annotation, remove_annotations, set_annotation},
-    fields::{is_command_job, uses_host},
+    fields::uses_host,
 };
 
 /// Longer options are not recorded, because a Job's annotations are limited to 256 KiB in total.
@@ -46,7 +47,7 @@ impl CommandSpec {
         let options: Self = serde_json::from_str(text).map_err(|_| OptionsError::Unreadable)?;
         // Anyone who edits the Job can leave the annotation behind. Building a Job from it could
         // then move a command from a container to the host.
-        if !is_command_job(job) || options.host != uses_host(job) {
+        if !is_command(&job.metadata) || options.host != uses_host(job) {
             return Err(OptionsError::Edited);
         }
         Ok(options)

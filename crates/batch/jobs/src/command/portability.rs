@@ -9,6 +9,7 @@ use k8s_openapi::api::{
     core::v1::{Container, EnvVar},
 };
 use piecework_batch_api::{
+    attempts::is_command,
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
     extensions::{
         AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION, SUBMITTER_ANNOTATION,
@@ -43,10 +44,7 @@ use crate::{
             find_annotation, find_variable, job_spec, job_spec_mut, main_container,
             main_container_mut, pod_spec, pod_spec_mut, remove_annotations,
         },
-        fields::{
-            find_inputs, has_retries, has_terminal, is_command_job, reads_stdin, refers_to_item,
-            uses_host,
-        },
+        fields::{find_inputs, has_retries, has_terminal, reads_stdin, refers_to_item, uses_host},
     },
 };
 
@@ -135,7 +133,7 @@ pub fn forget_options(job: &mut Job) {
 
 /// Reverses [`translate`], and disconnects the Job from its bucket.
 pub fn restore(job: &mut Job) {
-    if is_command_job(job) {
+    if is_command(&job.metadata) {
         transfer::remove(job);
         launcher::remove(pod_spec_mut(job));
         pod_cache::remove(job);
@@ -159,7 +157,7 @@ pub fn request_checksum(job: &mut Job) {
 
 /// Returns a translated Job without its launcher, if it has one and nothing else needs `sh`.
 pub(crate) fn build_without_shell(job: &Job) -> Option<Job> {
-    if !is_command_job(job) || !launcher::reports_checksum(main_container(job)) {
+    if !is_command(&job.metadata) || !launcher::reports_checksum(main_container(job)) {
         return None;
     }
     let mut plain = job.clone();
@@ -191,7 +189,7 @@ fn try_translate(
     if !obstacles.is_empty() {
         return Err(Obstacles(obstacles));
     }
-    if is_command_job(job) {
+    if is_command(&job.metadata) {
         pod_cache::add(job);
     }
     if let Some(launcher) = launcher {
@@ -202,7 +200,7 @@ fn try_translate(
         // first failure still stops all members.
         job_spec_mut(job).scheduling = None;
         reporter.warn(GANG_WARNING);
-    } else if is_command_job(job)
+    } else if is_command(&job.metadata)
         // Standard input cannot be read again, so such a command must not restart after an
         // eviction.
         && !reads_stdin(job)
@@ -235,7 +233,7 @@ fn has_own_items(job: &Job) -> bool {
 fn plan_launcher(job: &Job) -> Option<Launcher> {
     let is_needed =
         has_own_items(job) || find_variable(main_container(job), CHECKSUM_VARIABLE).is_some();
-    (is_needed && is_command_job(job) && find_bucket(job).is_none()).then(|| Launcher {
+    (is_needed && is_command(&job.metadata) && find_bucket(job).is_none()).then(|| Launcher {
         indexes: ItemIndexes::from_job(job).unwrap_or_default(),
         inputs: find_inputs(job),
     })
@@ -243,7 +241,7 @@ fn plan_launcher(job: &Job) -> Option<Launcher> {
 
 /// Lists the options, or the annotations of a manifest, that Kubernetes would ignore.
 fn list_refused(job: &Job) -> Vec<&str> {
-    let is_command = is_command_job(job);
+    let is_command = is_command(&job.metadata);
     let is_rerun = find_annotation(job, RERUN_OF_ANNOTATION).is_some();
     job.metadata
         .annotations

@@ -11,6 +11,7 @@ use piecework_api::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
 use piecework_batch_api::{
+    attempts::is_command,
     extensions,
     files::UPLOAD_ANNOTATION,
     image_pin::IMAGE_ANNOTATION,
@@ -47,8 +48,8 @@ use crate::{
             remove_annotations, remove_keys, set_annotation,
         },
         fields::{
-            has_terminal, is_command_job, is_single_command, make_stdin_unreadable, open_stdin,
-            reads_stdin, uses_host, uses_work_directory,
+            has_terminal, is_single_command, make_stdin_unreadable, open_stdin, reads_stdin,
+            uses_host, uses_work_directory,
         },
     },
     sweep::ItemList,
@@ -150,7 +151,8 @@ impl Template<'_> {
             whole.completions.map(|own| own.saturating_add_unsigned(earlier_successes));
         spec.success_policy.clone_from(&whole.success_policy);
         // With the earlier `--max-fails`, the same items would stop the Job before the rest ran.
-        spec.max_failed_indexes = whole.max_failed_indexes.filter(|_| !is_command_job(self.newest));
+        spec.max_failed_indexes =
+            whole.max_failed_indexes.filter(|_| !is_command(&self.newest.metadata));
         if ItemIndexes::from_job(self.newest).is_some() {
             execution::set_items(&mut job, &self.items.indexes)?;
         }
@@ -310,7 +312,7 @@ pub fn format_name(job: &Job, sweep: &str, number: u32) -> String {
 pub(crate) fn rename(job: &mut Job, name: &str) -> Result<(), Failure> {
     let earlier = job.metadata.name.replace(name.to_owned()).unwrap_or_default();
     gang::rename_members(job, &earlier)?;
-    if is_command_job(job) { validate(job) } else { Ok(()) }
+    if is_command(&job.metadata) { validate(job) } else { Ok(()) }
 }
 
 /// Copies a Job without its UID, generated fields and state.

@@ -28,7 +28,7 @@ use crate::{
     history::HistoryClient,
     object::{
         access::{find_annotation, job_spec, job_status},
-        fields::{is_command_job, uses_batches, uses_work_directory},
+        fields::{uses_batches, uses_work_directory},
         requests::{get_job, patch_job},
     },
     submit::capacity,
@@ -121,7 +121,7 @@ fn build_patch(job: &Job, update: JobUpdate) -> Result<Value, Refusal> {
         changes.push(("parallelism", json!(count)));
     }
     if let Some(timeout) = update.timeout {
-        if !is_command_job(job) && (uses_batches(job) || uses_work_directory(job)) {
+        if !is_command(&job.metadata) && (uses_batches(job) || uses_work_directory(job)) {
             return Err(Refusal::FixedTimeout);
         }
         let seconds = timeout.as_secs().to_string();

@@ -6,6 +6,7 @@ use k8s_openapi::api::{
 };
 use kube::ResourceExt;
 use piecework_batch_api::{
+    attempts::is_command,
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
     items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION},
     variables::UNREADABLE_INPUT_VARIABLE,
@@ -24,7 +25,7 @@ use crate::object::access::{
 
 /// The Node label by which `--here` selects its node.
 pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
-/// With the value [`MANAGER`], marks a Job that was built from a command line.
+/// With the value [`MANAGER`], lets a selector find the objects that commands have created.
 pub(crate) const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 pub(crate) const MANAGER: &str = "piecework";
 /// The name of the volume that `--here` adds.
@@ -36,17 +37,11 @@ pub fn is_job(object: &Value) -> bool {
         && object["apiVersion"].as_str().is_some_and(|v| v.starts_with("batch/"))
 }
 
-/// Returns whether the Job, or the one that it reruns, was built from a command line. A manifest
-/// can ask for the rules of a command without that ([`piecework_batch_api::attempts::is_command`]).
-pub fn is_command_job(job: &Job) -> bool {
-    job.labels().get(MANAGED_BY_LABEL).is_some_and(|manager| manager == MANAGER)
-}
-
 /// Returns whether `job` is a command as the options build it. Its manifest can have been edited.
 pub fn is_plain_command(job: &Job) -> bool {
     let spec = job_spec(job);
     let pod = pod_spec(job);
-    is_command_job(job)
+    is_command(&job.metadata)
         && (spec.completion_mode.as_deref() == Some("Indexed")
             || matches!(spec.completions, Some(0 | 1)))
         && pod.restart_policy.as_deref() == Some("Never")
@@ -77,7 +72,7 @@ pub fn uses_here(job: &Job) -> bool {
 
 /// Returns whether a command Job was built with `--host`.
 pub fn uses_host(job: &Job) -> bool {
-    is_command_job(job)
+    is_command(&job.metadata)
         && main_container(job).image.as_deref() == Some(piecework_batch_api::host_process::IMAGE)
 }
 
@@ -93,7 +88,7 @@ pub fn uses_work_directory(job: &Job) -> bool {
 
 /// Returns whether a command Job has only one item.
 pub fn is_single_command(job: &Job) -> bool {
-    is_command_job(job) && job_spec(job).completions == Some(1)
+    is_command(&job.metadata) && job_spec(job).completions == Some(1)
 }
 
 /// Returns how often a command's item runs again after a failure.
@@ -139,7 +134,7 @@ pub fn make_stdin_unreadable(job: &mut Job) {
 
 /// Returns a command's program, unless it depends on the item or comes from the image.
 pub fn find_program(job: &Job) -> Option<String> {
-    unescape(main_container(job).command.as_ref()?.first().filter(|_| is_command_job(job))?)
+    unescape(main_container(job).command.as_ref()?.first().filter(|_| is_command(&job.metadata))?)
 }
 
 /// Returns whether the Pod template of a Job, Deployment or similar object uses the host image.

@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::ResourceExt;
 use piecework_batch_api::{
+    attempts::is_command,
     extensions::{JobExtensions, SUBMITTED_AT_ANNOTATION},
     history::JobOutcome,
     items::{ItemIndexes, ItemSummary, Parameters},
@@ -47,7 +48,7 @@ use crate::{
     object::{
         access::job_spec,
         authorship::find_other_user,
-        fields::{find_inputs, is_command_job, reads_stdin, uses_work_directory},
+        fields::{find_inputs, reads_stdin, uses_work_directory},
     },
     results::source::{Chunk, Gap, Patience, ReadOptions, Stage},
     submit::{image::CurrentImage, request::SubmitRequest, upload::Upload},
@@ -340,7 +341,7 @@ async fn find_sweep(
         client.inform(&format!("the last job/{name} belongs to {directory}, and is not continued"));
         return Ok(None);
     }
-    if !is_command_job(earlier) {
+    if !is_command(&earlier.metadata) {
         client.inform(&format!("the last job/{name} comes from a manifest, and is not continued"));
         return Ok(None);
     }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_batch_api::{extensions::SUBMITTED_AT_ANNOTATION, sweep::Continuation};
+use piecework_batch_api::{
+    attempts::is_command, extensions::SUBMITTED_AT_ANNOTATION, sweep::Continuation,
+};
 use piecework_client::{
     clock::{Clock, SystemClock},
     path::{namespace_path, object_path},
@@ -18,7 +20,7 @@ use crate::{
     history::HistoryClient,
     object::{
         access::job_spec_mut,
-        fields::{format_selector, is_command_job, owns},
+        fields::{format_selector, owns},
         requests::decode,
     },
     results::source::{JobSource, Patience},
@@ -94,7 +96,7 @@ impl CreatedJob {
 
     /// Names the Job in messages: a command by its sweep, and a manifest as kubectl does.
     pub fn format_title(&self) -> String {
-        match is_command_job(&self.job) {
+        match is_command(&self.job.metadata) {
             true => format!("job/{}", Continuation::from_job(&self.job).name),
             false => self.object.qualified_name(),
         }
@@ -102,7 +104,7 @@ impl CreatedJob {
 
     /// Names one of the Job's Pods in messages.
     pub fn describe_pod(&self, name: &str) -> String {
-        match is_command_job(&self.job) {
+        match is_command(&self.job.metadata) {
             true => format!("an item of {}", self.format_title()),
             false => format!("pod/{name}"),
         }

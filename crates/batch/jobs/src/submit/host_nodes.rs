@@ -138,8 +138,8 @@ mod tests {
                 let labels = json!({ROOT_UID_LABEL: owner, HOST_PROCESSES_LABEL: allows_host});
                 decode::<Node>(&json!({"metadata": {"labels": labels}})).unwrap()
             });
-            let labels = json!({"app.kubernetes.io/managed-by": "piecework"});
-            let mut job: Job = decode(&json!({"metadata": {"labels": labels}})).unwrap();
+            let annotations = json!({"piecework.dev/command": "true"});
+            let mut job: Job = decode(&json!({"metadata": {"annotations": annotations}})).unwrap();
             main_container_mut(&mut job).image =
                 Some(piecework_batch_api::host_process::IMAGE.into());
             host::set_secret(&mut job, Some("earlier"));

@@ -9,6 +9,7 @@ use futures::FutureExt;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use kube::ResourceExt;
 use piecework_batch_api::{
+    attempts::is_command,
     history::{Attempt, ContainerRole},
     image_pin::{IMAGE_ANNOTATION, ImagePin},
     items::ItemIndexes,
@@ -34,7 +35,7 @@ use crate::{
         access::{
             find_annotation, main_container, main_container_mut, remove_annotations, set_annotation,
         },
-        fields::{is_command_job, is_single_command},
+        fields::is_single_command,
         requests::list_typed,
     },
     results::source::Patience,
@@ -49,7 +50,10 @@ const MAX_LIST_BYTES: usize = 200;
 
 /// Returns the `--image` of a Job made from options.
 fn find_reference(job: &Job) -> Option<&str> {
-    main_container(job).image.as_deref().filter(|image| is_command_job(job) && !is_reserved(image))
+    main_container(job)
+        .image
+        .as_deref()
+        .filter(|image| is_command(&job.metadata) && !is_reserved(image))
 }
 
 fn find_pin(job: &Job) -> Option<&str> {
@@ -147,7 +151,7 @@ impl ImageVersions {
     ///
     /// Fails if those runs cannot be read.
     pub async fn add_kept(&mut self, client: &ApiClient, job: &Job) -> Result<(), Failure> {
-        if is_command_job(job) || Continuation::from_job(job).number == 0 {
+        if is_command(&job.metadata) || Continuation::from_job(job).number == 0 {
             return Ok(());
         }
         let namespace = job.namespace().unwrap_or_default();
@@ -309,15 +313,15 @@ pub(crate) fn choose_for_rerun(
 
 #[cfg(test)]
 mod tests {
+    use piecework_batch_api::extensions::COMMAND_ANNOTATION;
     use piecework_client::untyped::Silent;
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::object::fields::{MANAGED_BY_LABEL, MANAGER};
 
     fn build_job(image: &str) -> Job {
         let mut job = Job::default();
-        job.labels_mut().insert(MANAGED_BY_LABEL.into(), MANAGER.into());
+        set_annotation(&mut job, COMMAND_ANNOTATION, "true");
         main_container_mut(&mut job).image = Some(image.to_owned());
         job
     }

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_batch_api::history::JobOutcome;
+use piecework_batch_api::{attempts::is_command, history::JobOutcome};
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure},
@@ -14,7 +14,6 @@ use crate::{
     history::HistoryClient,
     object::{
         authorship::find_other_user,
-        fields::is_command_job,
         requests::{delete_job, get_job, list_typed},
     },
     suggestion::suggest_for,
@@ -67,7 +66,10 @@ async fn is_replaceable(
     job: &Job,
 ) -> Result<bool, Failure> {
     // A finalizer means that a notice or a webhook is still to be delivered.
-    if !is_command_job(job) || !job.finalizers().is_empty() || !job.owner_references().is_empty() {
+    if !is_command(&job.metadata)
+        || !job.finalizers().is_empty()
+        || !job.owner_references().is_empty()
+    {
         return Ok(false);
     }
     let Some(caller) = &request.caller else { return Ok(false) };

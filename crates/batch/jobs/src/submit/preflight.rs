@@ -9,7 +9,7 @@ use k8s_openapi::api::{
 };
 use kube::ResourceExt;
 use piecework_api::node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL};
-use piecework_batch_api::{items::waits_for_records, transfer::find_bucket};
+use piecework_batch_api::{attempts::is_command, items::waits_for_records, transfer::find_bucket};
 use piecework_client::{
     path::{cluster_path, namespace_path},
     untyped::{ApiClient, Failure, format_warning, watcher::list},
@@ -72,7 +72,7 @@ pub async fn check(
             portability::request_checksum(job);
         }
         portability::translate(job, sources, client.reporter())?;
-        if fields::is_command_job(job) {
+        if is_command(&job.metadata) {
             client.inform(portability::MERGED_STREAMS_NOTE);
         }
     }
@@ -81,7 +81,7 @@ pub async fn check(
     } else {
         crate::submit::image::pin_registry_tag(client, job).await;
     }
-    let policy = if fields::is_command_job(job) && !is_ephemeral_server {
+    let policy = if is_command(&job.metadata) && !is_ephemeral_server {
         NamespacePolicy::fetch(client, job, is_piecework).await?
     } else {
         NamespacePolicy::UNRESTRICTED
@@ -102,7 +102,7 @@ pub async fn check(
         .into_iter()
         .find_map(|(is_used, flag)| is_used.then_some(flag));
     let local = caller.zip(flag);
-    if !fields::is_command_job(job) || (local.is_none() && !is_ephemeral_server) {
+    if !is_command(&job.metadata) || (local.is_none() && !is_ephemeral_server) {
         return Ok(None);
     }
     let (nodes, _) = list(client, &cluster_path::<Node>()).await.map_err(|failure| match flag {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::custom_owner::CustomOwner;
-use piecework_batch_api::{history::JobOutcome, items::ItemIndexes};
+use piecework_batch_api::{attempts::is_command, history::JobOutcome, items::ItemIndexes};
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use serde_json::Value;
@@ -20,11 +20,7 @@ use crate::{
         sources::{Grid, read_file, read_on_thread},
         spec::CommandSpec,
     },
-    object::{
-        access::job_spec,
-        fields::{encode, is_command_job},
-        manifest::write_job,
-    },
+    object::{access::job_spec, fields::encode, manifest::write_job},
     resume::{Resumption, keep_results, record_config_maps},
     submit::{request::SubmitRequest, upload::Upload},
     sweep::{ItemList, ItemSelection, Sweep},
@@ -181,6 +177,6 @@ fn is_worth_recording(sweep: &Sweep, job: &Job, changes: &CommandSpec) -> bool {
     has_news
         && changes.name.is_none()
         && sweep.reader.history.is_some()
-        && is_command_job(job)
+        && is_command(&job.metadata)
         && !uses_gang(job)
 }

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_api::pod::has_terminated;
-use piecework_batch_api::extensions::STOP_SIGNAL_ANNOTATION;
+use piecework_batch_api::{attempts::is_command, extensions::STOP_SIGNAL_ANNOTATION};
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure, append_query, object::wait_for_deletion},
@@ -19,7 +19,7 @@ use crate::{
     control::{can_cancel, request_cancellation},
     limits::MAX_CONCURRENT_DELETES,
     object::{
-        fields::{is_command_job, owns},
+        fields::owns,
         requests::patch_job,
         status::is_parallel,
         watch::{Update, watch},
@@ -53,7 +53,7 @@ pub async fn stop_jobs_and_wait(
     signal: Option<&str>,
 ) -> Result<(), Failure> {
     for job in jobs {
-        if let Some(signal) = signal.filter(|_| is_command_job(&job.job)) {
+        if let Some(signal) = signal.filter(|_| is_command(&job.job.metadata)) {
             request_signal(client, job, signal).await;
         }
         let result = match keeps_job(job) {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_batch_api::{
+    attempts::is_command,
     history::JobOutcome,
     items::{
         COMPLETION_INDEX_VARIABLE, ItemIndexes, ItemRules, ItemSummary, Parameters, Placeholder,
@@ -32,7 +33,7 @@ use crate::{
             find_variable, job_spec, job_spec_mut, job_status, main_container, set_annotation,
             set_variable,
         },
-        fields::{find_inputs, is_command_job},
+        fields::find_inputs,
         requests::get_job,
     },
     results::source::ensure_readable,
@@ -389,7 +390,7 @@ impl SweepBase {
         };
         let is_current = match &self.newest {
             Some(newest) => newest.uid() == current.uid(),
-            None => !(super::is_here(current.directory()) && is_command_job(&current.job)),
+            None => !(super::is_here(current.directory()) && is_command(&current.job.metadata)),
         };
         if is_current { Ok(()) } else { Err(self.describe_conflict(client, namespace)) }
     }

@@ -8,6 +8,7 @@ use std::{future::pending, sync::Arc};
 
 use futures::TryStreamExt;
 use piecework_batch_api::{
+    attempts::is_command,
     history::{AttemptEntry, ContainerRole, JobOutcome},
     items::{ItemIndexes, ItemRow},
 };
@@ -17,7 +18,7 @@ use piecework_jobs::{
     limits::ITEM_PAGE_ROWS,
     object::{
         access::{job_spec, job_status, pod_spec},
-        fields::{is_command_job, uses_batches},
+        fields::uses_batches,
         requests::{decode, has_pods},
     },
     results::{
@@ -81,7 +82,7 @@ pub async fn print(context: &Context, options: &mut LogsOptions) -> Result<bool,
     let has_reruns = logs.sweep.newest.continuation.previous.is_some();
     // Only the record has all of a command's output. The log of its Pod is a limited copy at best.
     let needs_all =
-        options.follow || (options.all_pods && has_reruns) || is_command_job(&latest.job);
+        options.follow || (options.all_pods && has_reruns) || is_command(&latest.job.metadata);
     if options.job.is_set() || (needs_all && !options.previous) {
         logs.print_all(indexes, parts).await?;
     } else if latest.exists && (has_pods(&context.client, &latest.job).await? || logs.awaits_pod())

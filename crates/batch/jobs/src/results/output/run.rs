@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use piecework_batch_api::{
+    attempts::is_command,
     history::{Attempt, ContainerRole},
     items::{ItemChanges, ItemOutcome, ItemRow, Parameters},
 };
@@ -28,7 +29,7 @@ use crate::{
     limits::LOG_QUEUE_CHUNKS,
     object::{
         access::job_spec,
-        fields::{has_retries, has_terminal, is_command_job, is_plain_command, is_single_command},
+        fields::{has_retries, has_terminal, is_plain_command, is_single_command},
         status::is_parallel,
     },
     results::source::{Chunk, Output, ReadOptions},
@@ -68,7 +69,7 @@ impl RunOutput {
         for (position, created) in
             jobs.iter().enumerate().filter(|(_, one)| !has_terminal(&one.job))
         {
-            let is_command = is_command_job(&created.job);
+            let is_command = is_command(&created.job.metadata);
             let sink = Arc::new(RunSink {
                 queue: queue.clone(),
                 is_command,
