@@ -8,8 +8,9 @@ use std::{
     time::Duration,
 };
 
+use piecework_cli::submission::Workload;
 use piecework_jobs::submit::request::SubmitRequest;
-use piecework_manifests::{error::RunError, workload::Workload};
+use piecework_manifests::error::RunError;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 

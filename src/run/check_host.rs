@@ -5,10 +5,10 @@ use std::{path::PathBuf, sync::Arc};
 use futures::future::LocalBoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use piecework_agent::{DeviceConfig, find_host_limitations, preview};
+use piecework_cli::submission::Workload;
 use piecework_manifests::{
     check::host::{CheckHost, PodReferences},
     error::RunError,
-    workload::Workload,
 };
 use piecework_telemetry::format_error_chain;
 
@@ -47,8 +47,8 @@ impl LocalHost {
     ///
     /// See [`preview::check_devices`].
     pub fn check_devices(&self, workload: &Workload) -> Result<(), RunError> {
-        (workload.iter_pod_specs())
-            .try_for_each(|spec| preview::check_devices(&self.devices, &spec))
+        (workload.list_pod_specs().iter())
+            .try_for_each(|spec| preview::check_devices(&self.devices, spec))
             .map_err(|error| RunError::rejected(error.to_string()))
     }
 

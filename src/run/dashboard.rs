@@ -3,13 +3,11 @@
 use std::io::{self, IsTerminal};
 
 use futures::{StreamExt, stream::LocalBoxStream};
-use piecework_cli::submission::{self, RunRequest};
+use kube::ResourceExt;
+use piecework_cli::submission::{self, RunRequest, Workload};
 use piecework_dashboard::{Gateway, Mode};
 use piecework_explain::text::format_command;
-use piecework_manifests::{
-    error::{COMPLETE, FAILED, REJECTED},
-    workload::Workload,
-};
+use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
 use piecework_telemetry::format_error_chain;
 
 use crate::{
@@ -49,7 +47,8 @@ impl RunDashboard {
             }
         };
         let page = workload.find_only_job().map_or("/".to_owned(), |job| {
-            format_job_page(job.namespace().unwrap_or(&request.submit.namespace), job.name())
+            let namespace = job.metadata.namespace.as_ref().unwrap_or(&request.submit.namespace);
+            format_job_page(namespace, &job.name_any())
         });
         let print = |link: &str| print_note(&format!("Dashboard: {link}"));
         let links = LinkPrinter { dashboard, page, print };

@@ -16,27 +16,30 @@ use anyhow::Context;
 use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
 use nix::sys::signal::Signal;
 use piecework_apiserver::HistoryMode;
-use piecework_batch_api::items::raw_bytes;
+use piecework_batch_api::{extensions::Notice, items::raw_bytes};
 use piecework_cli::{
     ServerFlags,
     job_options::CommandOptions,
-    submission::{self, ManifestSources, OutputOptions, RunRequest, ScratchHistory},
+    submission::{self, ManifestSources, OutputOptions, RunRequest, ScratchHistory, Workload},
     terminal::Terminal,
 };
 use piecework_client::untyped::{ApiClient, format_error};
 use piecework_explain::text::quote;
 use piecework_fs::is_network_directory;
+use piecework_images::host::is_host_image;
 use piecework_jobs::{
     command::{caller::Caller, gpus::GpuRequest},
+    object::{
+        access::pod_spec,
+        fields::{is_plain_command, reads_stdin, uses_host},
+    },
     state::notice_need::{Need, find_need},
-    submit::request::SubmitRequest,
+    submit::{capacity, gpus::GpuSource, plan::JobOrigin, request::SubmitRequest},
 };
 use piecework_manifests::{
     adapt::Adaptations,
     check::{Check, host::CheckHost},
     error::{COMPLETE, FAILED, INTERRUPTED, RunError},
-    gpus::GpuSource,
-    workload::Workload,
 };
 use piecework_runtime::linux::{ExpectedWork, Lifetime};
 use piecework_telemetry::format_error_chain;
@@ -130,6 +133,7 @@ pub async fn run(
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
     let upload = job.upload.clone();
+    let resumes = job.resume;
     let files = ManifestSources { is_lasting: attach, ..files };
     let loading = load(files, job, &mut caller, &target, !attach && !ui);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
@@ -141,10 +145,10 @@ pub async fn run(
     };
     let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
     let local = (!attach).then_some(&temporary);
-    let fitting = fit_to_nodes(&mut workload, gpus, connection.as_ref(), local, &server, &target);
+    let fitting = fit_to_nodes(&mut workload, connection.as_ref(), local, &server, &target);
     unless_interrupted(fitting, &mut interrupts).await?;
     let request = build_request(&target, &server, &caller, connection.as_ref(), printing);
-    let request = RunRequest { upload, resumes: workload.resumes, ..request };
+    let request = RunRequest { upload, resumes, ..request };
     let changes = Adaptations::from(changes);
     let check = Check {
         options: &changes,
@@ -154,16 +158,18 @@ pub async fn run(
         is_strict: strict,
         reporter: Arc::new(Terminal::standard()),
     };
-    check.supply(&mut workload)?;
+    let mut workload = workload.supply(&check)?;
     let checking = async {
         match &connection {
-            Some(connection) => {
-                check.validate(&workload, connection.client.clone(), true).await.map(|()| 0)
-            }
+            Some(connection) => validate(&mut workload, &check, connection, true).await,
             None if target.dry_run && !changes.adapt => Ok(0),
             None => {
                 let host = LocalHost::new(&temporary);
-                let verdict = check.rehearse(&mut workload, &host).await;
+                let verdict = workload
+                    .check(check.is_standalone, async |manifests| {
+                        check.rehearse(manifests, &host).await
+                    })
+                    .await;
                 // If a server starts, its agent prints these notes.
                 if verdict.is_err() || check.is_standalone || target.dry_run {
                     host.print_device_notes();
@@ -179,7 +185,7 @@ pub async fn run(
     if target.dry_run {
         preview_resume(&mut workload, &request, &target, local).await?;
         // A partly adapted manifest is still a starting point for editing.
-        print_manifest(workload, &target)?;
+        print_manifest(&workload, &target)?;
         return Ok(verdict.map(|_| COMPLETE)?);
     }
     let deferred = verdict?;
@@ -210,6 +216,20 @@ pub async fn run(
         }
         None => run_on_temporary_server(workload, request, temporary, dashboard, interrupts).await,
     }
+}
+
+/// Sends the objects of manifests to a running server as a dry run.
+async fn validate(
+    workload: &mut Workload,
+    check: &Check<'_>,
+    connection: &Connection,
+    is_followed: bool,
+) -> Result<usize, RunError> {
+    let client = connection.client.clone();
+    let validating = workload.check(check.is_standalone, async |manifests| {
+        check.validate(manifests, client, is_followed).await.map(|()| 0)
+    });
+    validating.await
 }
 
 /// Applies `--check` to a running server. Its capacity is not checked, because others can change it.
@@ -257,8 +277,8 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let schedule_name = job.name.clone().filter(|_| schedule.is_some());
     let loading = load(files, job, &mut caller, &target, false);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
-    if let Some(times) = &schedule {
-        workload.set_schedule(times)?;
+    if let Some((times, plan)) = schedule.as_ref().zip(workload.plan_mut()) {
+        plan.set_schedule(times).map_err(RunError::from)?;
     }
     let connecting = async {
         if target.dry_run {
@@ -274,7 +294,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         Ok(Some(connection))
     };
     let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
-    let fitting = fit_to_nodes(&mut workload, gpus, connection.as_ref(), None, &server, &target);
+    let fitting = fit_to_nodes(&mut workload, connection.as_ref(), None, &server, &target);
     unless_interrupted(fitting, &mut interrupts).await?;
     let mut request =
         build_request(&target, &server, &caller, connection.as_ref(), OutputOptions::default());
@@ -286,18 +306,15 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         is_strict: false,
         reporter: Arc::new(Terminal::standard()),
     };
-    check.supply(&mut workload)?;
+    let mut workload = workload.supply(&check)?;
     let Some(connection) = connection else {
         preview_resume(&mut workload, &request, &target, None).await?;
-        return print_manifest(workload, &target);
+        return print_manifest(&workload, &target);
     };
     request.submit.detach = true;
     request.submit.warning_file = connection.data_dir.as_deref().and_then(locate_warning_file);
-    unless_interrupted(
-        check.validate(&workload, connection.client.clone(), false),
-        &mut interrupts,
-    )
-    .await?;
+    unless_interrupted(validate(&mut workload, &check, &connection, false), &mut interrupts)
+        .await?;
     if check.is_standalone {
         return check_submission(connection, workload, request, &mut interrupts).await;
     }
@@ -375,20 +392,24 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         let caller = Caller { stdin: inspect_stdin(), ..caller };
         workload.connect_caller(&caller, true, &printing.open_terminal())?;
     }
-    let gpus = workload.gpus.take();
     let local = Some(&temporary);
-    let fitting = fit_to_nodes(&mut workload, gpus, connection.as_ref(), local, &server, &target);
+    let fitting = fit_to_nodes(&mut workload, connection.as_ref(), local, &server, &target);
     unless_interrupted(fitting, &mut interrupts).await?;
     match connection {
-        _ if target.dry_run => print_manifest(workload, &target),
+        _ if target.dry_run => print_manifest(&workload, &target),
         Some(connection) => {
             let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
             Ok(submission::run(connection.client, workload, request, interrupts).await)
         }
         None => {
             LocalHost::new(&temporary).check_devices(&workload)?;
-            temporary.allow_host_image |= workload.uses_host_image();
-            temporary.allow_host_processes |= workload.uses_host() || workload.has_notice();
+            let mut containers = (workload.list_pod_specs().into_iter()).flat_map(|pod| {
+                pod.containers.into_iter().chain(pod.init_containers.unwrap_or_default())
+            });
+            temporary.allow_host_image |=
+                containers.any(|container| container.image.as_deref().is_some_and(is_host_image));
+            temporary.allow_host_processes |=
+                workload.has_job(|job| uses_host(job) || Notice::from_job(job).is_some());
             run_on_temporary_server(workload, request, temporary, None, interrupts).await
         }
     }
@@ -417,7 +438,7 @@ async fn preview_resume(
     target: &TargetOptions,
     temporary: Option<&TemporaryServerOptions>,
 ) -> anyhow::Result<()> {
-    if !workload.resumes {
+    if !workload.plan().is_some_and(|plan| plan.given.resume) {
         return Ok(());
     }
     let (client, directory) = match temporary {
@@ -443,13 +464,13 @@ async fn preview_resume(
 /// tries to connect if it needs the kind of GPU.
 async fn fit_to_nodes(
     workload: &mut Workload,
-    gpus: Option<GpuRequest>,
     connection: Option<&Connection>,
     temporary: Option<&TemporaryServerOptions>,
     server: &ServerFlags,
     target: &TargetOptions,
 ) -> Result<(), RunError> {
-    if let Some(gpus) = gpus {
+    let Some(plan) = workload.plan_mut() else { return Ok(()) };
+    if let Some(gpus) = &plan.given.execution.gpus {
         let host = temporary.filter(|_| connection.is_none()).map(LocalHost::new);
         let on_server = |client| GpuSource::Server(ApiClient::new(client, Terminal::standard()));
         let source = match (connection, &host) {
@@ -459,16 +480,18 @@ async fn fit_to_nodes(
             (None, None) => (connect(server).await)
                 .map_or(GpuSource::Unknown, |connection| on_server(connection.client)),
         };
-        let result =
-            workload.request_gpus(gpus, source, target.dry_run, &Terminal::standard()).await;
+        let result = plan.request_gpus(source, target.dry_run, &Terminal::standard()).await;
         if let Some(host) = host.filter(|_| result.is_err()) {
             host.print_device_notes();
             print_note("to use the GPUs of a running server, use `piecework run --attach`");
         }
         result?;
     }
-    let Some(Connection { client, .. }) = connection else { return Ok(()) };
-    Ok(workload.choose_parallelism(&ApiClient::new(client.clone(), Terminal::standard())).await?)
+    if let Some(connection) = connection.filter(|_| plan.origin == JobOrigin::Options) {
+        let client = ApiClient::new(connection.client.clone(), Terminal::standard());
+        capacity::choose_parallelism(&client, &mut plan.job).await?;
+    }
+    Ok(())
 }
 
 async fn run_on_temporary_server(
@@ -494,10 +517,13 @@ async fn run_on_temporary_server(
     let shares_stdin =
         request.submit.caller.as_ref().is_some_and(|caller| workload.can_share_stdin(caller))
             && dashboard.is_none();
-    let work = match workload.is_command() && workload.has_only_commands() && dashboard.is_none() {
-        true if workload.uses_host() => ExpectedWork::HostCommands,
-        true => ExpectedWork::Commands,
-        false => ExpectedWork::Any,
+    let command = workload.find_only_job().filter(|job| {
+        is_plain_command(job) && pod_spec(job).init_containers.as_ref().is_none_or(Vec::is_empty)
+    });
+    let work = match command.filter(|_| dashboard.is_none()) {
+        Some(job) if uses_host(&job) => ExpectedWork::HostCommands,
+        Some(_) => ExpectedWork::Commands,
+        None => ExpectedWork::Any,
     };
     let mut config = ControlPlaneConfig {
         image_dir: base.join("images"),
@@ -549,7 +575,7 @@ async fn run_on_temporary_server(
     }
     let runtime = control_plane.runtime().filter(|_| workload.is_command());
     let forwarding = OptionFuture::from(runtime.as_deref().map(signals::forward_to_containers));
-    if workload.reads_stdin() && !shares_stdin {
+    if workload.has_job(reads_stdin) && !shares_stdin {
         // An in-process request cannot be upgraded to a stream.
         request.stdin_client = Some(load_config(&control_plane.kubeconfig).await?.try_into()?);
     }
@@ -706,7 +732,7 @@ async fn load(
     Ok(workload)
 }
 
-fn print_manifest(workload: Workload, target: &TargetOptions) -> anyhow::Result<u8> {
+fn print_manifest(workload: &Workload, target: &TargetOptions) -> anyhow::Result<u8> {
     submission::print_workload(
         workload,
         target.output.unwrap_or_default(),

@@ -23,7 +23,7 @@ test("submits a Job from the form @smoke", async ({ page, open, server, namespac
   await open("/submit");
   await page.getByRole("combobox", { name: "Namespace" }).selectOption(namespace);
   await page.getByRole("textbox", { name: "Name" }).fill("quick");
-  await page.getByRole("spinbutton", { name: "Count" }).fill("2");
+  await page.getByRole("textbox", { name: "Count" }).fill("2");
   await button(page, "Submit").click();
   await expect(explanation(page)).toContainText("is complete");
   expect(await server.run(`logs -n ${namespace} job/quick --all`)).toMatch(/item 0.*item 1/s);
@@ -34,6 +34,8 @@ test("shows the server's errors next to a manifest", async ({ page, open, server
   await page.getByRole("combobox", { name: "Namespace" }).selectOption(namespace);
   const editor = page.getByRole("textbox", { name: "Manifest" });
   await editor.fill(MANIFEST);
+  await page.reload();
+  await expect(editor).toHaveValue(MANIFEST);
   await button(page, "Submit").click();
   await expect(page.getByRole("alert")).toContainText("spec.parallelism");
   await expect(editor).toHaveAttribute("aria-invalid", "true");

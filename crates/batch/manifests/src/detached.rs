@@ -1,30 +1,21 @@
-//! `submit` and `rerun` for the dashboard, with structured errors. Nothing here reads local files.
+//! Submits a manifest for the dashboard, with structured errors. Nothing here reads local files.
 
 use std::future::pending;
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
 use piecework_explain::{Blocker, Cause};
-use piecework_jobs::{
-    command::{
-        caller::Caller,
-        spec::{CommandSpec, ExecutionSpec},
-    },
-    submit::{inputs, request::SubmitRequest, rerun::RerunSpec},
-    sweep::ItemSelection,
-};
+use piecework_jobs::submit::{inputs, request::SubmitRequest, submission::Submission};
 
 use crate::{
     check::rejection::{Creator, read_message},
     definitions,
     document::Document,
     error::RunError,
+    manifests::Manifests,
     read::parse,
-    rerun,
+    rollout::Rollout,
     selection::{self, Selection},
-    stages::plan_stages,
-    submission::Submission,
-    workload::Workload,
 };
 
 /// Stands for the file name in messages.
@@ -94,37 +85,9 @@ pub async fn submit_manifest(
         let message = "the manifest contains no Job or CronJob; add one, or use `piecework apply`";
         return Err(Failure::usage(message).into());
     }
-    let workload = Workload { documents, ..Workload::default() };
-    create(client, &build_request(namespace), workload, is_dry_run).await
-}
-
-/// Runs the Job with the name or UID `job` again, with the variables of `caller`. Returns the new
-/// Job, unless no item is left.
-///
-/// # Errors
-///
-/// Fails if the Job is unknown or unfinished, or if the server rejects the new one.
-pub async fn submit_rerun(
-    client: &ApiClient,
-    namespace: &str,
-    job: &str,
-    failed_only: bool,
-    changes: ExecutionSpec,
-    caller: Option<Caller>,
-) -> Result<Vec<Job>, SubmitError> {
-    let mut request = SubmitRequest { caller, ..build_request(namespace) };
-    let selection = if failed_only { ItemSelection::Unsuccessful } else { ItemSelection::All };
-    let changes = CommandSpec { execution: changes, ..CommandSpec::default() };
-    let spec = RerunSpec { job: job.to_owned(), selection, changes };
-    let Some(workload) = rerun::prepare(client, &spec, Vec::new(), &mut request).await? else {
-        return Ok(Vec::new());
-    };
-    validate(client, namespace, &workload.documents).await?;
-    create(client, &request, workload, false).await
-}
-
-fn build_request(namespace: &str) -> SubmitRequest {
-    SubmitRequest { namespace: namespace.to_owned(), detach: true, ..Default::default() }
+    let request = SubmitRequest { namespace: namespace.into(), detach: true, ..Default::default() };
+    Ok(create(client, &request, Manifests { documents, ..Manifests::default() }, is_dry_run)
+        .await?)
 }
 
 /// Sends every object as a dry run.
@@ -165,22 +128,24 @@ async fn validate(
 async fn create(
     client: &ApiClient,
     request: &SubmitRequest,
-    mut workload: Workload,
+    mut manifests: Manifests,
     is_dry_run: bool,
-) -> Result<Vec<Job>, SubmitError> {
-    let stages = plan_stages(&workload.documents, request)?;
+) -> Result<Vec<Job>, RunError> {
     let reporter = client.reporter();
-    let mut submission = Submission::prepare(client, request, &mut workload, reporter).await?;
+    let mut submission = Submission::new(client, request).await?;
+    let mut rollout = Rollout::default();
+    let stages = rollout.prepare(&mut submission, &mut manifests, false, reporter).await?;
     if is_dry_run {
         reporter.report("The manifest is valid. Nothing was created.");
         return Ok(Vec::new());
     }
     for stage in &stages {
-        let submitting = submission.submit(&workload.documents, stage, pending::<()>(), reporter);
+        let submitting =
+            rollout.submit(&mut submission, &manifests.documents, stage, pending::<()>(), reporter);
         if let Err(error) = submitting.await {
             submission.roll_back(reporter).await;
-            submission.services.remove(client, reporter).await;
-            return Err(error.into());
+            rollout.services.remove(client, reporter).await;
+            return Err(error);
         }
     }
     // Only the last stage of a detached run has Jobs.

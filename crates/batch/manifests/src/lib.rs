@@ -3,8 +3,8 @@
 //! Objects are JSON values, because a manifest can contain any kind, and its mistakes must reach
 //! the server that explains them. Nothing here parses flags or prints.
 //!
-//! A [`workload`] is [`read`] from files or built by [`piecework_jobs`], passes [`check`] and
-//! [`adapt`], is ordered into [`stages`], and is created by a [`submission`].
+//! [`manifests`] are [`read`] from files, pass [`check`] and [`adapt`], are ordered into [`stages`],
+//! and are created by a [`rollout`], which leaves their Jobs to [`piecework_jobs`].
 
 pub mod adapt;
 pub mod apply;
@@ -20,21 +20,21 @@ mod fields;
 pub mod filter;
 mod finding;
 mod foreign;
-pub mod gpus;
-pub mod item_input;
 pub mod json;
 pub mod limits;
+pub mod manifests;
 pub mod origin;
 pub mod read;
 pub mod recreate;
 mod remedy;
 pub mod rerun;
+pub mod rollout;
 mod selection;
 pub mod services;
 pub mod stages;
-pub mod submission;
 pub mod three_way_merge;
 mod variables;
 mod webhooks;
-pub mod workload;
 pub mod yaml;
+
+pub use remedy::command as command_line;

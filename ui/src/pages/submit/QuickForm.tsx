@@ -30,8 +30,8 @@ export function QuickForm({ job, disabled, onChange }: QuickFormProps) {
           />
         </label>
         <p id="command-hint" class="small muted">
-          Runs in a shell, once per item. The item's number is <code>$JOB_COMPLETION_INDEX</code>,
-          and its input is <code>$PIECEWORK_INPUT</code>.
+          Runs once per item, as with <code>piecework submit --shell</code>. <code>{"{}"}</code> is
+          the item's input, or else its number. Without it, an input is appended.
         </p>
       </div>
       <label class="field">
@@ -44,19 +44,14 @@ export function QuickForm({ job, disabled, onChange }: QuickFormProps) {
         />
       </label>
       <div class="submit-pair">
-        <label class="field">
-          Count
-          <input
-            type="number"
-            min={1}
-            {...bind("count")}
-            disabled={disabled || !!job.inputs.trim()}
-          />
-        </label>
-        <label class="field">
-          Parallelism
-          <input type="number" min={1} {...bind("parallelism")} />
-        </label>
+        {/* A number field would pass a mistyped value on as an empty one. */}
+        <TextField
+          label="Count"
+          inputMode="numeric"
+          {...bind("count")}
+          disabled={disabled || !!job.inputs.trim()}
+        />
+        <TextField label="Parallelism" inputMode="numeric" {...bind("parallelism")} />
         <TextField label="CPUs" placeholder="Such as 0.5" {...bind("cpus")} />
         <TextField label="Memory" placeholder="Such as 8Gi" {...bind("memory")} />
         <TextField label="GPUs" placeholder="Such as 1" {...bind("gpus")} />

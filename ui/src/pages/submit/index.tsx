@@ -5,46 +5,20 @@ import type { ActionResult, QuickJob } from "../../api/types";
 import { Button, Card, Notice, showError, showResult, showToast, Warnings } from "../../components";
 import { formatBytes } from "../../format";
 import { jobUrl, navigate, useTitle } from "../../router";
-import { Store, useStore } from "../../store";
+import { useStore } from "../../store";
+import { type Draft, draftStore, updateDraft } from "./draft";
 import { Editor, selectLine } from "./Editor";
 import { QuickForm } from "./QuickForm";
 import "./submit.css";
 
 const MAX_FILE_BYTES = 3 * 1024 * 1024;
 
-interface Draft {
-  namespace?: string;
-  job: QuickJob;
-  /** A manifest that was typed or opened. It takes precedence over `job`. */
-  edited?: string;
-}
-
-// The draft survives navigation, but stays out of storage because it may contain Secrets.
-const draftStore = new Store<Draft>({
-  job: {
-    name: "",
-    image: "busybox",
-    command: "echo item $JOB_COMPLETION_INDEX",
-    count: "1",
-    parallelism: "1",
-    inputs: "",
-    cpus: "",
-    memory: "",
-    gpus: "",
-    timeout: "",
-  },
-});
-const updateDraft = (changes: Partial<Draft>) =>
-  draftStore.set({ ...draftStore.get(), ...changes });
-
-const fetchManifest = (job: QuickJob) => postQuery<string>("/manifest", job);
-
 /** The manifest of the last valid form, and the error of the current one. Unset at first. */
 function usePreview(job: QuickJob) {
   const [preview, setPreview] = useState<{ text?: string; error?: ApiError }>();
   useEffect(() => {
     let current = true;
-    fetchManifest(job).then(
+    postQuery<string>("/manifest", job).then(
       (text) => current && setPreview({ text }),
       (error) => current && setPreview((old) => ({ ...old, error: toApiError(error) })),
     );
@@ -67,9 +41,8 @@ export function SubmitPage() {
 
   async function send(dryRun: boolean) {
     try {
-      // The preview may lag behind the last keystroke.
-      const manifest = draft.edited ?? (await fetchManifest(draft.job));
-      const result = await post(`${namespacePath(namespace)}/submit`, { manifest, dryRun });
+      const work = draft.edited === undefined ? { form: draft.job } : { manifest: draft.edited };
+      const result = await post(`${namespacePath(namespace)}/submit`, { ...work, dryRun });
       const [first, ...others] = result.created;
       if (dryRun || !first) return setReply({ draft, result });
       showResult(result);
@@ -79,8 +52,10 @@ export function SubmitPage() {
     }
   }
 
-  // Error messages stay while the user corrects them. A success and line marks end with any edit.
+  // Any edit ends a reply, except that a manifest's errors stay while the user corrects them.
   const current = reply.draft === draft ? reply : {};
+  const isManifest = draft.edited !== undefined && reply.draft?.edited !== undefined;
+  const rejection = isManifest ? reply.error : current.error;
   return (
     <>
       <div class="page-header">
@@ -131,9 +106,9 @@ export function SubmitPage() {
             onChange={(edited) => updateDraft({ edited })}
           />
           <div class="card-body stack">
-            {reply.error && (
+            {rejection && (
               <Rejection
-                error={reply.error}
+                error={rejection}
                 onSelect={(line) => editor.current && selectLine(editor.current, line)}
               />
             )}

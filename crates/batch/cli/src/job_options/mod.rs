@@ -9,8 +9,7 @@ mod tests;
 use std::{os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
 
 use clap::Args;
-use piecework_api::{InvalidValue, names};
-use piecework_images::reference::Reference;
+use piecework_api::InvalidValue;
 use piecework_jobs::{
     command::{
         cpus::Cpus,
@@ -18,11 +17,10 @@ use piecework_jobs::{
         gpus::GpuRequest,
         spec::{
             Batching, CommandSpec, ExecutionSpec, Mount, PolicySpec, StalePolicy,
-            parse_container_path, parse_memory, parse_timeout,
+            parse_container_path, parse_image, parse_memory, parse_name, parse_timeout,
         },
         targets::Target,
     },
-    history::parse_job,
     limits::MAX_GANG_SIZE,
 };
 
@@ -49,7 +47,7 @@ pub struct CommandOptions {
     #[arg(help_heading = "Items")]
     pub stale: Option<StalePolicy>,
     /// Container image to run the command in. Files are kept by --here, --mount or --collect.
-    #[arg(long, conflicts_with = "host", value_parser = check_image)]
+    #[arg(long, conflicts_with = "host", value_parser = parse_image)]
     pub image: Option<String>,
     /// Pass the words after -- to the image's entrypoint, as `docker run` does.
     #[arg(long, requires = "image", conflicts_with_all = ["host", "shell"])]
@@ -190,20 +188,6 @@ impl PolicyOptions {
     pub fn find_server_only_flag(&self) -> Option<&'static str> {
         Target::LocalRun.find_refused_policy(&self.clone().into())
     }
-}
-
-fn parse_name(text: &str) -> Result<String, InvalidValue> {
-    let name = parse_job(text)?;
-    if name.len() > names::MAX_LABEL_BYTES || !names::validate_dns_subdomain(&name).is_empty() {
-        return Err(InvalidValue::new(
-            "use at most 63 lowercase letters, digits and hyphens, such as my-job",
-        ));
-    }
-    Ok(name)
-}
-
-fn check_image(text: &str) -> Result<String, piecework_images::Error> {
-    Reference::parse(text).map(|_| text.to_owned())
 }
 
 fn parse_mount(text: &str) -> Result<Mount, InvalidValue> {

@@ -12,7 +12,8 @@ use piecework_jobs::{
         sources::Grid,
         spec::CommandSpec,
     },
-    object::access::{find_annotation, job_spec, main_container, pod_spec},
+    object::access::{find_annotation, job_spec, main_container, pod_spec, set_annotation},
+    submit::plan::JobOrigin,
     sweep::ItemList,
 };
 use serde_json::json;
@@ -265,7 +266,7 @@ fn errors_name_the_fix() {
 }
 
 #[test]
-fn a_rebuilt_job_equals_one_that_was_given_all_options() {
+fn a_rerun_equals_one_that_was_given_all_options() {
     for (earlier, changes, expected) in [
         (
             "--host --array 1-9 -j3 -e A=1 -- a {}",
@@ -276,6 +277,11 @@ fn a_rebuilt_job_equals_one_that_was_given_all_options() {
             "--host --timeout 5s --after b -- a",
             "--image i",
             "--image i --here --timeout 5s --after b -- a",
+        ),
+        (
+            "--image i --array 1-9 --cpus 1 -- a",
+            "--memory 1Gi",
+            "--image i --array 1-9 --cpus 1 --memory 1Gi -- a",
         ),
         ("--image i --mount /:/m -- a", "--host", "--host -- a"),
         (
@@ -293,12 +299,63 @@ fn a_rebuilt_job_equals_one_that_was_given_all_options() {
         let job = build_job(&format!("--name a {earlier}"));
         let changes =
             CommandLine::parse_from(["rerun"].into_iter().chain(changes.split(' '))).options.into();
-        assert!(rerun::needs_rebuild(&job, &changes));
         let template = Template { newest: &job, first: &job, items: &ItemList::from_job(&job, 0) };
         let elsewhere = Caller { cpus: 4, directory: Some("/tmp".into()), ..Caller::default() };
-        let (_, next) = template.rebuild(&changes, None, Some(&elsewhere), [0; 5]).unwrap();
+        let (.., next) = template.derive(&changes, None, Some(&elsewhere), [0; 5]).unwrap();
         assert_eq!(next, build_job(&format!("--name a {expected}")), "{expected}");
     }
+}
+
+/// Reruns `job` with `changes`, for a caller whose umask is 077 unless the Job is another user's.
+fn derive(job: &Job, changes: &str, is_own: bool) -> Result<(JobOrigin, Job), String> {
+    let words = ["rerun"].into_iter().chain(changes.split_whitespace());
+    let changes = CommandLine::parse_from(words).options.into();
+    let caller = Caller { umask: 0o77, ..Caller::default() };
+    let template = Template { newest: job, first: job, items: &ItemList::from_job(job, 0) };
+    let derived = template.derive(&changes, None, is_own.then_some(&caller), [0; 5]);
+    derived.map(|(origin, _, job)| (origin, job)).map_err(|error| error.to_string())
+}
+
+/// Returns the Job of the command line `built`, with the recorded options of `recorded`.
+fn build_with_other_options(built: &str, recorded: &str) -> Job {
+    let key = "piecework.dev/options";
+    let mut job = build_job(built);
+    set_annotation(&mut job, key, find_annotation(&build_job(recorded), key).unwrap());
+    job
+}
+
+#[test]
+fn a_rerun_takes_the_umask_of_its_caller_unless_the_job_is_another_users() {
+    let plain = build_job("--image i -- a");
+    let edited = build_with_other_options("--image i -- edited", "--image i -- a");
+    for (job, is_own, origin, umask) in [
+        (&plain, true, JobOrigin::Options, "077"),
+        (&edited, true, JobOrigin::Copy, "077"),
+        (&plain, false, JobOrigin::Copy, "000"),
+    ] {
+        let (actual, next) = derive(job, "", is_own).unwrap();
+        assert_eq!((actual, find_annotation(&next, "piecework.dev/umask")), (origin, Some(umask)));
+        assert_eq!(main_container(&next).command, main_container(job).command);
+    }
+}
+
+#[test]
+fn a_rerun_keeps_a_placeholder_that_an_earlier_release_passed_as_text() {
+    let line = "--image i --array 0-2 -e X={}";
+    let job =
+        build_with_other_options(&format!("{line} -I @ -- a @"), &format!("{line} -- a {{}}"));
+    let (_, next) = derive(&job, "--retries 1", true).unwrap();
+    assert_eq!(main_container(&next).env, main_container(&job).env);
+    assert!(derive(&job, "-- b {}", true).unwrap_err().contains("--env X as text"));
+    assert_eq!(derive(&job, "-e X={}", true).unwrap().0, JobOrigin::Options);
+}
+
+#[test]
+fn a_rerun_keeps_the_kind_of_gpu_that_was_chosen_for_it() {
+    let mut job = build_job("--image i --gpus 2 -- a");
+    piecework_jobs::command::gpus::apply(&mut job, "amd.com/gpu", 2);
+    let (_, next) = derive(&job, "", true).unwrap();
+    assert_eq!(main_container(&next).resources, main_container(&job).resources);
 }
 
 #[test]
@@ -330,7 +387,7 @@ fn rerun_of_one_host_item_has_no_batch_and_the_next_has_again() {
     let template =
         Template { newest: &single, first: &first, items: &ItemList::from_job(&first, 0) };
     let changes = CommandLine::parse_from(["rerun"]).options.into();
-    let (_, next) = template.copy(&changes, 1, [0; 5]).unwrap();
+    let (.., next) = template.derive(&changes, None, None, [0; 5]).unwrap();
     assert_eq!(find_annotation(&next, "piecework.dev/batch"), Some("auto"));
 }
 
@@ -346,7 +403,7 @@ fn rerun_keeps_batches_unless_an_option_changes_them() {
     ] {
         let changes = CommandLine::parse_from(["rerun", flag]).options.into();
         let template = Template { newest: &job, first: &job, items: &ItemList::from_job(&job, 0) };
-        let (_, next) = template.copy(&changes, 1, [0; 5]).unwrap();
+        let (.., next) = template.derive(&changes, None, None, [0; 5]).unwrap();
         assert_eq!(find_annotation(&next, "piecework.dev/batch"), expected);
     }
 }

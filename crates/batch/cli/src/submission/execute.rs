@@ -1,6 +1,9 @@
 //! Runs the stages of a workload in order, and removes its services however the run ends.
 
-use std::pin::{Pin, pin};
+use std::{
+    mem::take,
+    pin::{Pin, pin},
+};
 
 use futures::{Stream, StreamExt};
 use k8s_openapi::api::batch::v1::Job;
@@ -9,20 +12,23 @@ use nix::sys::signal::Signal;
 use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_jobs::{
+    command::gang::uses_gang,
     object::fields::reads_stdin,
     results::collect::stores_files,
-    submit::{ttl, webhooks},
+    submit::{service_pods, submission::Submission, ttl, webhooks},
 };
 use piecework_manifests::{
     check::BlockerMonitor,
     error::{CLOSED_PIPE, COMPLETE, DETACHED, FAILED, INTERRUPTED, REJECTED, RunError},
-    stages::{describe, plan_stages},
-    submission::{Submission, unless_interrupted},
-    workload::Workload,
+    rollout::{Rollout, create_jobs, unless_interrupted},
+    services::Services,
+    stages::describe,
 };
 use serde_json::json;
 
-use super::{RunRequest, follow, interrupt, progress::Progress, schedule, stdin::StdinForwarder};
+use super::{
+    RunRequest, Workload, follow, interrupt, progress::Progress, schedule, stdin::StdinForwarder,
+};
 use crate::{Context, limits::BLOCKER_DRAIN_TIMEOUT, output::job_summary::JobSummary};
 
 /// Runs or submits the workload and returns the exit code. A failed stage stops the later ones.
@@ -33,25 +39,26 @@ pub async fn submit_and_follow(
     mut interrupts: Pin<&mut impl Stream<Item = Signal>>,
     progress: &mut Progress,
 ) -> u8 {
+    let mut rollout = Rollout::default();
     let preparing = async {
         if request.output.keep_order && !workload.is_command() {
             return Err(RunError::rejected(
                 "--keep-order needs a Job made from options; use `piecework results` instead",
             ));
         }
-        if request.output.keep_order && workload.uses_gang() {
+        if request.output.keep_order && workload.has_job(uses_gang) {
             return Err(RunError::rejected(
                 "--gang cannot be combined with --keep-order; use `piecework results` instead",
             ));
         }
         let print = |running: &Job| print_submitted(request, running, progress);
         workload.resume(&context.client, &request.submit, print).await?;
-        let stages = plan_stages(&workload.documents, &request.submit)?;
-        let submission =
-            Submission::prepare(&context.client, &request.submit, &mut workload, progress).await?;
-        Ok::<_, RunError>((stages, submission))
+        let shared_files = workload.plan().map(|plan| plan.shared_files.clone());
+        let mut submission = Submission::new(&context.client, &request.submit).await?;
+        let stages = workload.prepare(&mut submission, &mut rollout, false, progress).await?;
+        Ok::<_, RunError>((stages, submission, workload.list_all_documents()?, shared_files))
     };
-    let (stages, mut submission) =
+    let (stages, mut submission, documents, shared_files) =
         match unless_interrupted(Box::pin(preparing), interrupts.next()).await {
             Ok(prepared) => prepared,
             Err(error) => {
@@ -59,7 +66,7 @@ pub async fn submit_and_follow(
                 return error.exit_code;
             }
         };
-    let documents = &workload.documents;
+    let documents = &documents;
     let monitor = BlockerMonitor::new(&context.client, documents, &request.submit.namespace);
     let mut monitor =
         pin!(async { RunError { message: monitor.wait().await, exit_code: REJECTED } });
@@ -76,9 +83,19 @@ pub async fn submit_and_follow(
         }
         let mut signal = None;
         let interrupt = async { signal = interrupts.next().await };
+        let submitting = async {
+            match &mut workload {
+                Workload::Command(plan) => {
+                    create_jobs(&mut submission, [take(&mut **plan)], interrupt, progress).await
+                }
+                Workload::Manifests(_) => {
+                    rollout.submit(&mut submission, documents, stage, interrupt, progress).await
+                }
+            }
+        };
         let submitted = tokio::select! {
             biased;
-            result = Box::pin(submission.submit(documents, stage, interrupt, progress)) => Ok(result),
+            result = Box::pin(submitting) => Ok(result),
             report = &mut monitor, if request.submit.is_ephemeral_server => Err(report),
         };
         let result = match submitted {
@@ -90,7 +107,8 @@ pub async fn submit_and_follow(
                 Box::pin(follow_jobs(
                     context,
                     request,
-                    &mut submission,
+                    &submission,
+                    &mut rollout.services,
                     interrupts,
                     blocker,
                     progress,
@@ -118,20 +136,21 @@ pub async fn submit_and_follow(
             report.exit_code
         });
     }
-    submission.keep_service_logs(progress).await;
+    if let Err(failure) = service_pods::keep_logs(&context.client, &submission.all_jobs).await {
+        progress.warn(&format!("cannot keep the logs of the services: {failure}"));
+    }
     // The caller removes the remaining containers together with the server.
     if is_blocked {
         return code;
     }
     if (request.submit.detach && code == COMPLETE) || code == DETACHED {
-        for name in submission.services.list_names() {
+        for name in rollout.services.list_names() {
             progress.print_note(&format!("{name} keeps running until you delete it"));
         }
         return code;
     }
-    if let ([job], COMPLETE) = (&submission.jobs[..], code) {
+    if let ([job], Some(files), COMPLETE) = (&submission.jobs[..], &shared_files, code) {
         let [namespace, uid] = [job.job.namespace(), job.job.uid()].map(Option::unwrap_or_default);
-        let files = &workload.shared_files;
         if let Err(failure) =
             Box::pin(files.ensure_unedited(&context.client, &namespace, &uid)).await
         {
@@ -142,7 +161,7 @@ pub async fn submit_and_follow(
     if code == COMPLETE {
         let result = tokio::select! {
             biased;
-            result = submission.wait_for_bare_pods(progress) => Some(result),
+            result = rollout.wait_for_bare_pods(&context.client, progress) => Some(result),
             _ = interrupts.next() => None,
         };
         code = match result {
@@ -153,7 +172,7 @@ pub async fn submit_and_follow(
     }
     tokio::select! {
         biased;
-        () = submission.services.remove(&context.client, progress) => code,
+        () = rollout.services.remove(&context.client, progress) => code,
         _ = interrupts.next() => INTERRUPTED,
     }
 }
@@ -163,7 +182,8 @@ pub async fn submit_and_follow(
 async fn follow_jobs(
     context: &Context,
     request: &RunRequest,
-    submission: &mut Submission<'_>,
+    submission: &Submission<'_>,
+    services: &mut Services,
     mut interrupts: Pin<&mut impl Stream<Item = Signal>>,
     blocker: impl Future<Output = RunError>,
     progress: &mut Progress,
@@ -186,12 +206,12 @@ async fn follow_jobs(
         });
     }
     let mut follower = follow::JobFollower::new(context, request, jobs);
-    follower.service_selectors = submission.services.list_selectors();
+    follower.service_selectors = services.list_selectors();
     let can_detach =
         !request.submit.is_ephemeral_server && !jobs.iter().any(|job| reads_stdin(&job.job));
     let mut stdin = StdinForwarder::start(context, request, jobs);
     let broken_dependency = async {
-        let services = submission.services.monitor(&context.client, &*context.clock, jobs);
+        let services = services.monitor(&context.client, &*context.clock, jobs);
         tokio::select! {
             biased;
             failure = stdin.wait_for_failure() => failure,

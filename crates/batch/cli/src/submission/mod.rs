@@ -3,10 +3,13 @@
 //! Only the containers' stdout goes to stdout. The exit code is `COMPLETE`, `FAILED`,
 //! `REJECTED`, `DETACHED`, `INTERRUPTED` or `CLOSED_PIPE`. Interrupting a run stops its Jobs.
 
+mod dry_run;
 mod execute;
 pub(crate) mod files;
 mod follow;
 mod interrupt;
+mod item_input;
+mod load;
 mod printer;
 mod progress;
 mod rerun;
@@ -20,24 +23,26 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
+pub use dry_run::{ManifestFormat, print_workload};
 use execute::submit_and_follow;
 use futures::{Stream, StreamExt, future::LocalBoxFuture, stream};
 use jiff::SignedDuration;
+pub use load::{AdaptOptions, FieldOptions, ManifestSources, load_workload};
 use nix::sys::signal::Signal;
 use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
 use piecework_jobs::{
-    results::output::reader::OutputOrder, submit::request::SubmitRequest, suggestion::suggest,
+    object::fields::reads_stdin,
+    results::output::reader::OutputOrder,
+    submit::{request::SubmitRequest, submission::Submission},
+    suggestion::suggest,
 };
 use piecework_manifests::{
     error::{COMPLETE, FAILED, INTERRUPTED, RunError},
-    submission::Submission,
-    workload::Workload,
+    rollout::Rollout,
 };
 use progress::Progress;
 pub use rerun::{RerunSelection, prepare_rerun};
-pub use workload::{
-    AdaptOptions, FieldOptions, ManifestFormat, ManifestSources, load_workload, print_workload,
-};
+pub use workload::Workload;
 
 use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT, terminal::Terminal};
 
@@ -178,10 +183,11 @@ pub fn check(
         let client =
             Context::new(client, terminal.clone()).for_server(&request.server_flags).client;
         let mut request = request.submit;
-        workload.is_only_checked = true;
         // A resume must not wait for a running Job.
-        request.detach |= !workload.reads_stdin();
+        request.detach |= !workload.has_job(reads_stdin);
         workload.resume(&client, &request, |_| {}).await?;
-        Submission::prepare(&client, &request, &mut workload, &terminal).await.map(drop)
+        let mut submission = Submission::new(&client, &request).await?;
+        workload.prepare(&mut submission, &mut Rollout::default(), true, &terminal).await?;
+        Ok(())
     })
 }

@@ -6,13 +6,13 @@ use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::{
     results::collect::stores_files,
     scheduled_runs::{check_argument, require_job},
-    submit::rerun::RerunSpec,
+    submit::rerun::{RerunSpec, check_owner, plan},
     suggestion::suggest,
     sweep::{ItemSelection, Sweep},
 };
-use piecework_manifests::{error::RunError, rerun::prepare, workload::Workload};
+use piecework_manifests::{error::RunError, rerun::read_companions};
 
-use super::RunRequest;
+use super::{RunRequest, Workload};
 use crate::{Context, job_options::CommandOptions};
 
 /// What to run again, and with which changes.
@@ -51,7 +51,7 @@ fn describe_as_change(option: Arg) -> Arg {
     option.help(help)
 }
 
-/// Builds the rerun with [`prepare`]. Prints a message and returns `None` if no item is left.
+/// Builds the rerun with [`plan`]. Prints a message and returns `None` if no item is left.
 ///
 /// # Errors
 ///
@@ -74,20 +74,26 @@ pub fn prepare_rerun<'a>(
         let context = Context::new(client, request.output.open_terminal());
         let client = context.for_server(&request.server_flags).client;
         let job = require_job(&client, &request.submit.namespace, &job).await?;
-        let spec = RerunSpec { job, selection, changes: changes.into() };
-        let workload =
-            prepare(&client, &spec, filename, &mut request.submit).await.map_err(|failure| {
-                let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());
-                let mut error = RunError::from(failure);
-                error.message.extend(hint.map(|hint| format!("\n{hint}")));
-                error
-            })?;
+        let finding =
+            async { Sweep::find(&client, &request.submit.namespace, &job).await?.advance().await };
+        let sweep = finding.await.map_err(|failure| {
+            let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());
+            let mut error = RunError::from(failure);
+            error.message.extend(hint.map(|hint| format!("\n{hint}")));
+            error
+        })?;
+        let spec = RerunSpec { selection, changes: changes.into() };
+        check_owner(&sweep, &spec, &mut request.submit).await?;
+        let companions =
+            read_companions(&sweep, filename, request.submit.is_ephemeral_server).await?;
+        let supplied = Vec::from_iter(companions.objects().cloned());
+        let planned = plan(&sweep, &spec, &supplied, &request.submit).await?;
+        let workload = planned.map(|plan| Workload::new(plan, companions));
         // A killed run may not have delivered the results of all items that succeeded.
         if spec.selection != ItemSelection::All && spec.changes.name.is_none() {
             let namespace = &request.submit.namespace;
-            let sweep = Sweep::find(&client.silence(), namespace, &spec.job).await?;
-            let is_rerun = sweep.newest.job.metadata.name.as_ref() == Some(&spec.job);
-            let name = if is_rerun { sweep.name() } else { &spec.job };
+            let is_rerun = sweep.newest.job.metadata.name.as_ref() == Some(&job);
+            let name = if is_rerun { sweep.name() } else { &job };
             let reader = suggest(&client, namespace, &["results", name]);
             let note = match stores_files(&sweep.newest.job) {
                 true => format!("to get the output and files of all items: {reader} --dir DIR"),

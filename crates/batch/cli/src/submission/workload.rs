@@ -1,236 +1,242 @@
-//! Loads the objects of a run from a command line, and prints them for `--dry-run`.
+//! What a run creates: one Job that piecework has planned, or the objects of manifests.
 
-use std::path::{Path, PathBuf};
-
-use piecework_api::InvalidValue;
-use piecework_client::untyped::Failure;
-use piecework_explain::text::quote;
-use piecework_jobs::command::{
-    caller::Caller,
-    sources::{Source, read_on_thread},
+use k8s_openapi::api::{batch::v1::Job, core::v1::PodSpec};
+use piecework_batch_api::{
+    attempts::is_command,
+    extensions::OOM_MEMORY_CAP_ANNOTATION,
+    items::RERUN_OF_ANNOTATION,
+    sweep::{Continuation, DIRECTORY_ANNOTATION},
+};
+use piecework_client::untyped::{ApiClient, Failure, Reporter};
+use piecework_jobs::{
+    command::caller::{Caller, StdinKind},
+    object::{
+        access::{find_annotation, job_spec, pod_spec},
+        fields,
+        manifest::read_job,
+    },
+    submit::{inputs::is_chunk, plan::JobPlan, request::SubmitRequest, submission::Submission},
 };
 use piecework_manifests::{
     adapt::{Adaptations, FieldOverride},
+    check::Check,
+    document::Document,
     error::{COMPLETE, RunError},
-    filter::{ObjectFilter, ObjectPattern},
-    item_input,
-    json::format_pretty,
-    workload::{ReadOptions, Workload},
-    yaml,
+    manifests::Manifests,
+    rollout::Rollout,
+    stages::Stage,
 };
-use serde_json::json;
 
-use crate::{job_options::CommandOptions, terminal::Terminal};
-
-/// The manifests that a command line names.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub struct ManifestSources {
-    /// Manifest files, directories, kustomize directories or URLs, or - for standard input.
-    #[arg(value_name = "FILE")]
-    pub files: Vec<String>,
-    /// Also read the subdirectories of a directory.
-    #[arg(short = 'R', long, requires = "files")]
-    pub recursive: bool,
-    /// Fill a variable of the manifest, from the environment if VALUE is omitted (repeatable).
-    #[arg(long = "var", value_name = "NAME[=VALUE]", requires = "files")]
-    #[arg(value_parser = parse_variable)]
-    pub variables: Vec<(String, String)>,
-    /// Run only this object and what it needs, even if it is a skipped hook (repeatable).
-    #[arg(long, value_name = "KIND/NAME", requires = "files")]
-    pub only: Vec<ObjectPattern>,
-    /// Leave out this object, or all of this kind (repeatable).
-    #[arg(long, value_name = "KIND[/NAME]", requires = "files")]
-    pub skip: Vec<ObjectPattern>,
-    /// Drop the manifest's requests for GPUs, other devices and huge pages.
-    #[arg(long, requires = "files")]
-    pub no_devices: bool,
-    /// The user's arguments, which an error extends with its remedy.
-    #[arg(skip)]
-    pub command_line: Vec<String>,
-    /// Set unless the objects go to a temporary server.
-    #[arg(skip)]
-    pub is_lasting: bool,
+/// The work of `run`, `submit` or `rerun`.
+#[derive(Debug, Clone)]
+pub enum Workload {
+    /// A command or a rerun that needs no other objects.
+    Command(Box<JobPlan>),
+    Manifests(Manifests),
 }
 
-fn parse_variable(text: &str) -> Result<(String, String), InvalidValue> {
-    match text.split_once('=') {
-        Some((name, value)) => Ok((name.into(), value.into())),
-        None => std::env::var(text).map(|value| (text.into(), value)).map_err(|_| {
-            InvalidValue::new(format!(
-                "{text} is unset or not UTF-8; export it, or use {text}=VALUE"
-            ))
-        }),
+impl Workload {
+    /// Combines a planned Job with the objects that it needs, if there are any.
+    pub(super) fn new(plan: JobPlan, mut companions: Manifests) -> Self {
+        if companions.documents.is_empty() {
+            return Self::Command(plan.into());
+        }
+        companions.planned = Some(plan.into());
+        Self::Manifests(companions)
     }
-}
 
-/// The format in which `--dry-run` prints a [`Workload`].
-#[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
-pub enum ManifestFormat {
-    #[default]
-    Yaml,
-    Json,
-    Commands,
-}
-
-/// The options that change a manifest before it runs.
-#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
-pub struct AdaptOptions {
-    /// Change what ties the manifest to another cluster, and print each change
-    #[arg(long)]
-    pub adapt: bool,
-    /// Use a local directory for the volume or claim NAME (repeatable)
-    #[arg(long = "volume", value_name = "NAME=DIR", value_parser = parse_named_path)]
-    pub volumes: Vec<(String, PathBuf)>,
-    /// Create the Secret NAME from an env file, a file or a directory (repeatable)
-    ///
-    /// NAME/KEY=FILE sets one key, and keeps the others that the manifest defines.
-    #[arg(long = "secret", value_name = "NAME=SOURCE", value_parser = parse_named_path)]
-    pub secrets: Vec<(String, PathBuf)>,
-    /// Create the ConfigMap NAME, in the same way as --secret (repeatable)
-    #[arg(long = "configmap", value_name = "NAME=SOURCE", value_parser = parse_named_path)]
-    pub config_maps: Vec<(String, PathBuf)>,
-    #[command(flatten)]
-    pub fields: FieldOptions,
-}
-
-/// The option that changes a field of a manifest, or of the Job for a command.
-#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
-pub struct FieldOptions {
-    /// Set a field, as in job/pi:spec.parallelism=2, or remove it with null (repeatable)
-    #[arg(long = "set", value_name = "OBJECT:FIELD=VALUE")]
-    pub overrides: Vec<FieldOverride>,
-}
-
-fn parse_named_path(text: &str) -> Result<(String, PathBuf), InvalidValue> {
-    let parts = text.split_once('=').filter(|(name, path)| !name.is_empty() && !path.is_empty());
-    parts.map(|(name, path)| (name.into(), path.into())).ok_or_else(|| {
-        InvalidValue::new(match is_mount(text) {
-            true => format!("expected NAME=PATH; for a command, use --mount {}", quote(text)),
-            false => "expected NAME=PATH".to_owned(),
-        })
-    })
-}
-
-impl From<AdaptOptions> for Adaptations {
-    fn from(options: AdaptOptions) -> Self {
-        Self {
-            adapt: options.adapt,
-            volumes: options.volumes,
-            secrets: options.secrets,
-            config_maps: options.config_maps,
-            overrides: options.fields.overrides,
+    /// Returns the Job of a command or a rerun.
+    pub fn plan(&self) -> Option<&JobPlan> {
+        match self {
+            Self::Command(plan) => Some(plan),
+            Self::Manifests(manifests) => manifests.planned.as_deref(),
         }
     }
-}
 
-/// Reads `sources`, or builds a Job from `options`, and tells on stderr what is left out. The
-/// future can be dropped while it waits for a pipe or terminal.
-///
-/// # Errors
-///
-/// Fails if both or neither are given, or if they are unreadable or invalid. An empty list of
-/// items ends the command too, but with the exit code [`COMPLETE`].
-pub async fn load_workload(
-    sources: ManifestSources,
-    options: CommandOptions,
-    caller: Caller,
-) -> Result<Workload, RunError> {
-    let ManifestSources {
-        files,
-        recursive,
-        variables,
-        only,
-        skip,
-        no_devices,
-        command_line,
-        is_lasting,
-    } = sources;
-    let filter = ObjectFilter { only, skip };
-    let reading =
-        ReadOptions { recursive, variables, filter, no_devices, is_lasting, command_line };
-    let workload =
-        read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
-            (Some(word), true) if is_program_name(word) => Err(Failure::usage(format!(
-                "there is no manifest {word:?}; to run a command, use `--host -- COMMAND` or \
-                 `--image IMAGE -- COMMAND`"
-            ))),
-            (Some(_), true) => {
-                Workload::read_manifests(&files, &reading, &Terminal::standard()).map(Some)
+    /// See [`Self::plan`].
+    pub fn plan_mut(&mut self) -> Option<&mut JobPlan> {
+        match self {
+            Self::Command(plan) => Some(plan),
+            Self::Manifests(manifests) => manifests.planned.as_deref_mut(),
+        }
+    }
+
+    /// Returns the objects other than the planned Job.
+    pub(super) fn documents(&self) -> &[Document] {
+        match self {
+            Self::Command(_) => &[],
+            Self::Manifests(manifests) => &manifests.documents,
+        }
+    }
+
+    /// Returns the objects with the planned Job, but without its inputs.
+    pub(super) fn list_all_documents(&self) -> Result<Vec<Document>, Failure> {
+        let job = self.plan().map(JobPlan::encode).transpose()?;
+        Ok(self.documents().iter().cloned().chain(job.map(Document::from)).collect())
+    }
+
+    fn iter_jobs(&self) -> impl Iterator<Item = Job> {
+        let written = self.documents().iter().filter_map(|document| read_job(&document.object));
+        written.chain(self.plan().map(|plan| plan.job.clone()))
+    }
+
+    /// Returns whether `test` holds for one of its Jobs.
+    pub fn has_job(&self, test: impl Fn(&Job) -> bool) -> bool {
+        self.iter_jobs().any(|job| test(&job))
+    }
+
+    /// Returns the Job if it has a name and is the only object apart from its inputs.
+    pub fn find_only_job(&self) -> Option<Job> {
+        let others = self.documents().iter().filter(|document| !is_chunk(&document.object));
+        let is_alone = others.count() + usize::from(self.plan().is_some()) == 1;
+        self.iter_jobs().next().filter(|job| is_alone && job.metadata.name.is_some())
+    }
+
+    /// Returns whether this is one Job that runs a command, which a manifest can be too.
+    pub fn is_command(&self) -> bool {
+        self.find_only_job().is_some_and(|job| is_command(&job.metadata))
+    }
+
+    /// Returns the valid specs of its Pods and Pod templates.
+    pub fn list_pod_specs(&self) -> Vec<PodSpec> {
+        let mut specs = Vec::from_iter(self.plan().map(|plan| pod_spec(&plan.job).clone()));
+        if let Self::Manifests(manifests) = self {
+            specs.extend(manifests.iter_pod_specs());
+        }
+        specs
+    }
+
+    /// Returns whether a CronJob will be created.
+    pub fn has_schedule(&self) -> bool {
+        self.plan().is_some_and(|plan| plan.schedule.is_some())
+            || matches!(self, Self::Manifests(manifests) if manifests.has_cron_job())
+    }
+
+    /// Returns the UID of the original Job if this is a rerun that creates claims.
+    pub fn find_rerun_with_claims(&self) -> Option<&str> {
+        self.documents().iter().find(|document| document.kind() == "PersistentVolumeClaim")?;
+        find_annotation(&self.plan()?.job, RERUN_OF_ANNOTATION)
+    }
+
+    /// Returns the name and directory of the sweep that a rerun or a resume continues.
+    pub fn find_continued_sweep(&self) -> Option<(String, String)> {
+        let job = &self.plan().filter(|plan| plan.continues_sweep())?.job;
+        let directory = find_annotation(job, DIRECTORY_ANNOTATION).unwrap_or_default();
+        Some((Continuation::from_job(job).name, directory.to_owned()))
+    }
+
+    /// Returns whether the Job can read standard input directly. That takes a single attempt,
+    /// because what it has read cannot be given to the next.
+    pub fn can_share_stdin(&self, caller: &Caller) -> bool {
+        self.find_only_job().as_ref().is_some_and(|job| {
+            let retries = job_spec(job).backoff_limit_per_index.or(job_spec(job).backoff_limit);
+            let may_prompt = caller.stdin == StdinKind::Terminal
+                && fields::uses_host(job)
+                && fields::is_single_command(job);
+            (may_prompt || fields::reads_stdin(job))
+                && !fields::has_terminal(job)
+                && retries == Some(0)
+                && find_annotation(job, OOM_MEMORY_CAP_ANNOTATION).is_none()
+        })
+    }
+
+    /// Applies [`JobPlan::connect_caller`] to each Job.
+    pub fn connect_caller(
+        &mut self,
+        caller: &Caller,
+        is_local: bool,
+        reporter: &dyn Reporter,
+    ) -> Result<(), RunError> {
+        if let Some(plan) = self.plan_mut() {
+            plan.connect_caller(caller, is_local, reporter)?;
+        } else if let Self::Manifests(manifests) = self {
+            for Document { object, .. } in &mut manifests.documents {
+                let Some(mut plan) = JobPlan::from_manifest(object) else { continue };
+                plan.connect_caller(caller, is_local, reporter)?;
+                *object = plan.encode()?;
             }
-            (None, false) => {
-                let spec = options.into();
-                item_input::require_source(&spec, &caller, &reading.command_line)?;
-                item_input::warn_about_early_read(&spec, &Terminal::standard());
-                Workload::from_command(&spec, &caller)
+        }
+        Ok(())
+    }
+
+    /// Applies `--set`, `--volume`, `--secret` and `--configmap`.
+    pub fn supply(self, check: &Check<'_>) -> Result<Self, RunError> {
+        match self {
+            Self::Manifests(mut manifests) => {
+                check.supply(&mut manifests)?;
+                Ok(Self::Manifests(manifests))
             }
-            (Some(file), false) => Err(explain_stray_argument(file, &options)),
-            (None, true) => Err(Failure::usage(
-                "nothing to run; pass a manifest file, or a command as in `--image busybox -- echo \
-                 hello`",
+            Self::Command(_) if *check.options == Adaptations::default() => Ok(self),
+            Self::Command(_) if check.options.adapt => Err(RunError::rejected(
+                "--adapt changes manifests, and cannot be combined with Job options; remove it",
             )),
-        })
-        .await?;
-    let message = "the input has no items, so there is nothing to run and no Job".to_owned();
-    workload.ok_or(RunError { message, exit_code: COMPLETE })
-}
-
-/// Returns whether `word` has the form of Docker's `-v SRC:DST`.
-fn is_mount(word: &str) -> bool {
-    word.split_once(":/").is_some_and(|(_, path)| !path.starts_with('/'))
-}
-
-/// Returns whether `word` is not a file, and does not look like the path of one.
-fn is_program_name(word: &str) -> bool {
-    word != "-" && !word.contains(['.', '/']) && !Path::new(word).exists()
-}
-
-/// Says what the user may have meant by `word`, which is neither an option nor after `--`.
-fn explain_stray_argument(word: &str, options: &CommandOptions) -> Failure {
-    let has_list = options.items.sources.iter().any(|each| matches!(each, Source::Lines { .. }));
-    Failure::usage(if is_mount(word) {
-        format!("unexpected argument {word:?}; for Docker's -v, use --mount {}", quote(word))
-    } else if options.upload.is_some() || !options.collect.is_empty() {
-        format!(
-            "--upload and --collect cannot be combined with the manifest {word:?}; put -- before \
-             the command, and quote patterns so that your shell does not expand them"
-        )
-    } else if has_list && !options.command.is_empty() {
-        format!(
-            "unexpected argument {word:?}; --each-line reads one file that lists the items. For an \
-             item per file, put `ls FILES |` before the command, and use --each-line -"
-        )
-    } else {
-        format!(
-            "Job options cannot be combined with the manifest {word:?}; set them in that file, or \
-             put -- before {word:?} if it is the command"
-        )
-    })
-}
-
-/// Prints the objects to stdout as a manifest, or their commands. Objects without a namespace get
-/// `namespace`.
-pub fn print_workload(
-    workload: Workload,
-    format: ManifestFormat,
-    namespace: Option<&str>,
-) -> Result<(), RunError> {
-    let terminal = Terminal::standard();
-    if let Some(upload) = &workload.upload {
-        upload.list(&terminal);
+            Self::Command(mut plan) => {
+                let mut manifests = Manifests::from_objects(vec![plan.encode()?]);
+                check.supply(&mut manifests)?;
+                let set = Vec::from_iter(
+                    check.options.overrides.iter().map(FieldOverride::format_change),
+                );
+                for job in manifests.documents.extract_if(.., |each| fields::is_job(&each.object)) {
+                    plan.replace_manifest(job.object, set.clone())?;
+                }
+                Ok(Self::new(*plan, manifests))
+            }
+        }
     }
-    let text = match format {
-        ManifestFormat::Commands => {
-            let mut print = |command: String| terminal.write_result(&format!("{command}\n"));
-            return Ok(workload.print_commands(&mut print)?);
+
+    /// Passes the objects to `check`, and returns its count of deferred blockers. A command is
+    /// checked only for `--check`, because its submission reports its problems by option.
+    pub async fn check(
+        &mut self,
+        is_standalone: bool,
+        check: impl AsyncFnOnce(&mut Manifests) -> Result<usize, RunError>,
+    ) -> Result<usize, RunError> {
+        match self {
+            Self::Manifests(manifests) if manifests.planned.is_none() => check(manifests).await,
+            _ if !is_standalone => Ok(0),
+            _ => {
+                let mut manifests = Manifests::default();
+                for chunk in self.plan().iter().flat_map(|plan| &plan.inputs) {
+                    manifests.documents.push(fields::encode(chunk)?.into());
+                }
+                manifests.documents.extend(self.list_all_documents()?);
+                check(&mut manifests).await
+            }
         }
-        ManifestFormat::Yaml => {
-            let objects = workload.export(namespace, &terminal)?;
-            Vec::from_iter(objects.iter().map(yaml::render)).join("---\n")
+    }
+
+    /// Applies `--resume`, if it is given. `on_running` gets a Job that is already doing the work.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`JobPlan::resume`], or with the exit code [`COMPLETE`] if no Job is needed.
+    pub async fn resume(
+        &mut self,
+        client: &ApiClient,
+        request: &SubmitRequest,
+        on_running: impl FnOnce(&Job),
+    ) -> Result<(), RunError> {
+        let Some(plan) = self.plan_mut() else { return Ok(()) };
+        let reason = plan.resume(client, request, on_running).await?;
+        reason.map_or(Ok(()), |message| Err(RunError { message, exit_code: COMPLETE }))
+    }
+
+    /// Checks and completes the Jobs, and returns the stages. A command has one.
+    pub(super) async fn prepare(
+        &mut self,
+        submission: &mut Submission<'_>,
+        rollout: &mut Rollout,
+        is_only_checked: bool,
+        reporter: &dyn Reporter,
+    ) -> Result<Vec<Stage>, Failure> {
+        match self {
+            Self::Command(plan) => {
+                submission.prepare([&mut **plan], is_only_checked, reporter).await?;
+                Ok(vec![Stage { jobs: vec![0], ..Stage::default() }])
+            }
+            Self::Manifests(manifests) => {
+                rollout.prepare(submission, manifests, is_only_checked, reporter).await
+            }
         }
-        ManifestFormat::Json => match &workload.export(namespace, &terminal)?[..] {
-            [job] => format_pretty(job),
-            all => format_pretty(&json!({"apiVersion": "v1", "kind": "List", "items": all})),
-        },
-    };
-    Ok(terminal.write_result(&text)?)
+    }
 }

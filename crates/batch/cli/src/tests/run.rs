@@ -7,7 +7,7 @@ use nix::sys::signal::SIGINT;
 use piecework_batch_api::items::INPUTS_LABEL;
 use piecework_client::untyped::watcher::{Change, follow};
 use piecework_jobs::{limits::CLEANUP_TIMEOUT, submit::request::SubmitRequest};
-use piecework_manifests::{error::RunError, workload::Workload};
+use piecework_manifests::error::RunError;
 use serde_json::{Value, json};
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     limits::INTERRUPT_TIMEOUT,
-    submission::{ManifestSources, RunRequest, load_workload, run_with_context},
+    submission::{ManifestSources, RunRequest, Workload, load_workload, run_with_context},
 };
 
 async fn load(file: String) -> Result<Workload, RunError> {

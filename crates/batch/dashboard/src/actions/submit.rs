@@ -1,9 +1,18 @@
-//! Creates Jobs from a manifest or from an earlier Job.
+//! Creates Jobs from the form, from a manifest or from an earlier Job.
 
 use axum::extract::{Path, State};
 use http::StatusCode;
 use piecework_client::untyped::ERROR_LABEL;
 use piecework_explain::text::count;
+use piecework_jobs::{
+    command::spec::CommandSpec,
+    submit::{
+        request::SubmitRequest,
+        rerun::{self, RerunSpec},
+        submission::Submission,
+    },
+    sweep::{ItemSelection, Sweep},
+};
 use piecework_manifests::detached::{self, Problem, SubmitError};
 use serde::Deserialize;
 
@@ -12,12 +21,16 @@ use crate::{
     ApiError, Gateway,
     error::{Cause, JsonBody},
     form::parse_limits,
+    views::form_manifest::QuickJob,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct SubmitRequest {
+pub(super) struct NewWork {
+    #[serde(default)]
     manifest: String,
+    /// Takes the place of a manifest.
+    form: Option<QuickJob>,
     #[serde(default)]
     dry_run: bool,
 }
@@ -25,14 +38,30 @@ pub(super) struct SubmitRequest {
 pub(super) async fn submit(
     State(gateway): State<Gateway>,
     Path(namespace): Path<String>,
-    body: JsonBody<SubmitRequest>,
+    body: JsonBody<NewWork>,
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
-    let SubmitRequest { manifest, dry_run } = body?.0;
+    let NewWork { manifest, form, dry_run } = body?.0;
+    let request = build_request(&gateway, namespace);
     perform(gateway, async move |client| {
-        Ok(detached::submit_manifest(client, &namespace, &manifest, dry_run).await?)
+        let Some(form) = form else {
+            return Ok(
+                detached::submit_manifest(client, &request.namespace, &manifest, dry_run).await?
+            );
+        };
+        let plan = form.plan(client).await?;
+        let job = Submission::new(client, &request).await?.submit_detached(plan, dry_run).await?;
+        if dry_run {
+            client.report("The Job is valid. Nothing was created.");
+        }
+        Ok(Vec::from_iter(job))
     })
     .await
+}
+
+fn build_request(gateway: &Gateway, namespace: String) -> SubmitRequest {
+    let caller = gateway.caller.as_deref().cloned();
+    SubmitRequest { namespace, caller, detach: true, ..SubmitRequest::default() }
 }
 
 #[derive(Deserialize)]
@@ -54,11 +83,19 @@ pub(super) async fn rerun(
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
     let RerunRequest { failed_only, cpus, memory, timeout } = body?.0;
-    let changes = parse_limits(&cpus, &memory, &timeout)?;
-    let caller = gateway.caller.as_deref().cloned();
+    let execution = parse_limits(&cpus, &memory, &timeout)?;
+    let selection = if failed_only { ItemSelection::Unsuccessful } else { ItemSelection::All };
+    let spec =
+        RerunSpec { selection, changes: CommandSpec { execution, ..CommandSpec::default() } };
+    let mut request = build_request(&gateway, namespace);
     perform(gateway, async move |client| {
-        Ok(detached::submit_rerun(client, &namespace, &reference, failed_only, changes, caller)
-            .await?)
+        let sweep = Sweep::find(client, &request.namespace, &reference).await?.advance().await?;
+        rerun::check_owner(&sweep, &spec, &mut request).await?;
+        let Some(plan) = rerun::plan(&sweep, &spec, &[], &request).await? else {
+            return Ok(Vec::new());
+        };
+        let job = Submission::new(client, &request).await?.submit_detached(plan, false).await?;
+        Ok(Vec::from_iter(job))
     })
     .await
 }

@@ -1,28 +1,26 @@
-//! The manifest for the submit form: the Job that `piecework submit` would build.
+//! The submit form: the command that `piecework submit --shell` would build, and its manifest.
+
+use std::num::NonZeroU32;
 
 use axum::{Json, Router, extract::State, routing::post};
-use k8s_openapi::api::core::v1::Node;
 use piecework_batch_api::items::ItemIndexes;
-use piecework_client::{path::cluster_path, untyped::ApiClient};
+use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     command::{
-        build,
         caller::Caller,
-        cpus::Cpus,
-        gpus::{self, DeviceSupply, GpuRequest},
+        portability::forget_options,
         sources::{Grid, Source},
-        spec::{CommandSpec, ExecutionSpec},
+        spec::{CommandSpec, ExecutionSpec, parse_image, parse_name},
     },
-    object::{
-        fields::{encode, escape},
-        requests,
-    },
+    object::fields::encode,
+    submit::{capacity, gpus::GpuSource, plan::JobPlan},
 };
 use piecework_manifests::yaml;
 use serde::Deserialize;
 
 use crate::{
     ApiError, Gateway,
+    blocking::run_on_thread,
     error::JsonBody,
     form::{parse_field, parse_limits},
 };
@@ -54,74 +52,76 @@ async fn render_manifest(
     body: JsonBody<QuickJob>,
 ) -> Result<Json<String>, ApiError> {
     let Json(form) = body?;
-    let devices = match parse_field("gpus", &form.gpus, str::parse::<GpuRequest>)? {
-        None | Some(GpuRequest { count: 0, .. }) => None,
-        Some(GpuRequest { kind: Some(kind), count }) => Some((kind, count)),
-        Some(GpuRequest { count, .. }) => Some((choose_gpu(&gateway.api(), count).await?, count)),
-    };
-    build_manifest(&form, devices).map(Json)
+    run_on_thread(async move || Ok(Json(render(form.plan(&gateway.api()).await?)?))).await
 }
 
-async fn choose_gpu(client: &ApiClient, count: u16) -> Result<String, ApiError> {
-    let nodes = match requests::list_typed::<Node>(client, &cluster_path::<Node>()).await {
-        Err(failure) if failure.code() == 403 => return Ok(gpus::DEFAULT_KIND.into()),
-        result => result?,
-    };
-    let mut supply = DeviceSupply::default();
-    nodes.iter().for_each(|node| supply.add_node(node));
-    Ok(supply.choose_kind("the server", count)?)
+impl QuickJob {
+    /// Builds the Job for the nodes of this server.
+    pub(crate) async fn plan(&self, client: &ApiClient) -> Result<JobPlan, ApiError> {
+        let mut plan = self.build()?;
+        let gpus = plan.request_gpus(GpuSource::Server(client.clone()), false, client.reporter());
+        gpus.await.map_err(|failure| match failure {
+            // The page would capitalise the option with which the message starts.
+            Failure::Usage(reason) => Failure::usage(format!("cannot use {reason}")),
+            other => other,
+        })?;
+        capacity::choose_parallelism(client, &mut plan.job).await?;
+        Ok(plan)
+    }
+
+    fn build(&self) -> Result<JobPlan, ApiError> {
+        let source = match self.inputs.trim() {
+            "" => Source::Array(ItemIndexes::from_count(
+                parse_count("count", &self.count)?.unwrap_or(1),
+            )),
+            _ => Source::Lines { file: "-".into(), is_null_separated: false },
+        };
+        let script = Some(self.command.trim().to_owned()).filter(|script| !script.is_empty());
+        let image = parse_field("image", &self.image, parse_image)?
+            .ok_or_else(|| ApiError::bad_request("image: enter one, such as busybox"))?;
+        let options = CommandSpec {
+            name: parse_field("name", &self.name, parse_name)?,
+            image: Some(image),
+            shell: script.is_some(),
+            command: Vec::from_iter(script),
+            sources: vec![source],
+            is_queued: true,
+            execution: ExecutionSpec {
+                parallelism: parse_count("parallelism", &self.parallelism)?,
+                gpus: parse_field("gpus", &self.gpus, str::parse)?,
+                ..parse_limits(&self.cpus, &self.memory, &self.timeout)?
+            },
+            ..CommandSpec::default()
+        };
+        let grid = Grid::load(&options.sources, &|_| Ok(self.inputs.clone().into_bytes()))?;
+        // The caller is empty, so the gateway's user, variables and directory cannot reach the Job.
+        let caller = Caller { umask: 0o022, ..Caller::default() };
+        JobPlan::from_command(options, grid, &caller)?
+            .ok_or_else(|| ApiError::bad_request("inputs: enter one item on each line"))
+    }
+}
+
+fn parse_count(field: &str, text: &str) -> Result<Option<u32>, ApiError> {
+    parse_field(field, text, |text| {
+        let count = text.parse().map(NonZeroU32::get);
+        count.map_err(|_| "expected a whole number above zero, such as 10")
+    })
 }
 
 /// Returns the YAML of the Job, followed by the ConfigMaps of its inputs.
-fn build_manifest(form: &QuickJob, devices: Option<(String, u16)>) -> Result<String, ApiError> {
-    let source = match form.inputs.trim() {
-        "" => Source::Array(ItemIndexes::from_count(parse_number("count", &form.count)?)),
-        _ => Source::Lines { file: "inputs".into(), is_null_separated: false },
-    };
-    let options = CommandSpec {
-        name: Some(form.name.trim().to_owned()).filter(|name| !name.is_empty()),
-        image: Some(form.image.trim().to_owned()),
-        sources: vec![source],
-        is_queued: true,
-        execution: ExecutionSpec {
-            parallelism: Some(parse_number("parallelism", &form.parallelism)?),
-            ..parse_limits(&form.cpus, &form.memory, &form.timeout)?
-        },
-        ..CommandSpec::default()
-    };
-    if options.execution.cpus == Some(Cpus::All) {
-        return Err(ApiError::bad_request("cpus: a manifest needs a number, such as 2"));
-    }
-    let grid = Grid::load(&options.sources, &|_| Ok(form.inputs.clone().into_bytes()))?;
-    // The caller is empty, so the gateway's user, variables and directory cannot reach the Job.
-    let caller = Caller { umask: 0o022, ..Caller::default() };
-    let (chunks, mut job) =
-        build::build(&options, grid.as_ref(), &caller, build::draw_name_suffix())?;
-    if let Some((kind, count)) = devices {
-        gpus::apply(&mut job, &kind, count);
-    }
-    // The script is added afterwards, because its braces are not placeholders.
-    let script = form.command.trim();
-    if let Some(pod) = job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())
-        && !script.is_empty()
-    {
-        pod.containers[0].command = Some(["sh", "-c", script].map(escape).into());
-        pod.containers[0].args = None;
-    }
-    if options.name.is_none() {
+fn render(mut plan: JobPlan) -> Result<String, Failure> {
+    // This text is submitted only after an edit, which the options would not show.
+    forget_options(&mut plan.job);
+    if plan.given.name.is_none() {
         // The same manifest can be submitted several times.
-        (job.metadata.name, job.metadata.generate_name) = (None, Some("job-".into()));
+        let name = plan.job.metadata.name.take().unwrap_or_default();
+        plan.job.metadata.generate_name = Some(name.trim_end_matches(|c| c != '-').to_owned());
     }
-    let mut documents = vec![yaml::render(&encode(&job)?)];
-    for chunk in &chunks {
+    let mut documents = vec![yaml::render(&plan.encode()?)];
+    for chunk in &plan.inputs {
         documents.push(yaml::render(&encode(chunk)?));
     }
     Ok(documents.join("---\n"))
-}
-
-fn parse_number(field: &str, text: &str) -> Result<u32, ApiError> {
-    let number = if text.is_empty() { Ok(1) } else { text.parse() };
-    number.map_err(|_| ApiError::bad_request(format!("{field}: expected a number such as 10")))
 }
 
 #[cfg(test)]
@@ -130,18 +130,16 @@ mod tests {
 
     use super::*;
 
-    fn build_job(command: &str) -> Value {
-        let [name, image, command, count, parallelism] =
-            ["", "busybox", command, "3", "2"].map(String::from);
-        let form = QuickJob { name, image, command, count, parallelism, ..QuickJob::default() };
-        let text = build_manifest(&form, None).unwrap();
-        serde_saphyr::from_str(&text).unwrap()
+    fn fill_form() -> QuickJob {
+        let [image, count, parallelism] = ["busybox", "3", "2"].map(String::from);
+        QuickJob { image, count, parallelism, ..QuickJob::default() }
     }
 
     #[test]
     fn takes_nothing_from_the_host_and_keeps_the_default_command() {
-        let job = build_job("");
-        assert_eq!(job["metadata"]["generateName"], "job-");
+        let text = render(fill_form().build().unwrap()).unwrap();
+        let job: Value = serde_saphyr::from_str(&text).unwrap();
+        assert_eq!(job["metadata"]["generateName"], "busybox-");
         assert_eq!([&job["spec"]["completions"], &job["spec"]["parallelism"]], [3, 2]);
         let pod = &job["spec"]["template"]["spec"];
         assert_eq!(pod["volumes"], json!([{"name": "shm", "emptyDir": {"medium": "Memory"}}]));
@@ -151,11 +149,23 @@ mod tests {
     }
 
     #[test]
-    fn escapes_the_command_and_keeps_its_braces() {
-        let job = build_job(r#"echo "a: b" $$ {}"#);
-        assert_eq!(
-            job["spec"]["template"]["spec"]["containers"][0]["command"],
-            json!(["sh", "-c", r#"echo "a: b" $$$$ {}"#])
-        );
+    fn the_command_names_the_job_and_appears_in_lists() {
+        let form = QuickJob { command: "echo {} | wc".into(), ..fill_form() };
+        let metadata = &form.build().unwrap().encode().unwrap()["metadata"];
+        assert_eq!(metadata["annotations"]["piecework.dev/command-line"], "echo {} | wc");
+        assert!(metadata["name"].as_str().unwrap().starts_with("echo-"));
+    }
+
+    #[test]
+    fn fields_get_the_checks_of_the_options() {
+        for (form, expected) in [
+            (QuickJob { name: "My Job".into(), ..fill_form() }, "name: use at most 63 lowercase"),
+            (QuickJob { image: "busy box".into(), ..fill_form() }, "image: "),
+            (QuickJob { count: "10e".into(), ..fill_form() }, "count: expected a whole number"),
+            (QuickJob { count: "0".into(), ..fill_form() }, "count: expected a whole number"),
+        ] {
+            let message = form.build().unwrap_err().message;
+            assert!(message.starts_with(expected), "{message}");
+        }
     }
 }

@@ -59,6 +59,7 @@ pub fn build(
     caller: &Caller,
     random: [u8; 5],
 ) -> Result<(Vec<ConfigMap>, Job), Failure> {
+    gang::check_options(options)?;
     let translation = arguments::translate(options, grid)?;
     let pod = build_pod_spec(options, grid, &translation, caller)?;
     let generate_name = || names::generate(&derive_name_prefix(options), random);
@@ -81,7 +82,7 @@ pub fn build(
     job_spec_mut(&mut job).pod_replacement_policy = Some("Failed".into());
     set_annotation(&mut job, extensions::FAIL_STOPPED_PODS_ANNOTATION, "true");
     set_annotation(&mut job, extensions::COMMAND_ANNOTATION, "true");
-    set_annotation(&mut job, extensions::UMASK_ANNOTATION, format!("{:03o}", caller.umask));
+    set_umask(&mut job, caller);
     if options.here || options.host {
         if options.shared_dir {
             set_annotation(&mut job, extensions::SHARED_DIRECTORY_ANNOTATION, "true");
@@ -162,6 +163,10 @@ pub(super) fn apply_policies(job: &mut Job, policies: &PolicySpec) {
             set_annotation(job, annotation, value);
         }
     }
+}
+
+pub(super) fn set_umask(job: &mut Job, caller: &Caller) {
+    set_annotation(job, extensions::UMASK_ANNOTATION, format!("{:03o}", caller.umask));
 }
 
 /// Runs a Job with these IDs.

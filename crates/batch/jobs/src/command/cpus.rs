@@ -127,7 +127,8 @@ mod tests {
             let items = ItemList::from_job(&job, 0);
             let template = Template { newest: &job, first: &job, items: &items };
             let changes = CommandSpec { execution, ..Default::default() };
-            let (_, rerun) = template.copy(&changes, 3, [0; 5]).unwrap();
+            let caller = Caller { cpus: 3, ..Caller::default() };
+            let (.., rerun) = template.derive(&changes, None, Some(&caller), [0; 5]).unwrap();
             assert_eq!(read_cpus(&rerun), expected, "{changes:?}");
         }
     }

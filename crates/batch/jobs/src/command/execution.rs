@@ -68,7 +68,7 @@ fn narrow<T>(name: &str, number: impl TryInto<T>) -> Result<T, Failure> {
 }
 
 /// Applies the options that are set. Resources and variables go to every main container.
-/// `--gpus` depends on the nodes, so it is left to `Workload::request_gpus`. Until the
+/// `--gpus` depends on the nodes, so it is left to `JobPlan::request_gpus`. Until the
 /// submission knows the nodes, `--cpus all` stands for `caller_cpus`.
 ///
 /// # Errors

@@ -56,7 +56,7 @@ pub fn explain_unplaced_member(
 /// # Errors
 ///
 /// Fails with the name of such an option.
-pub fn check_options(options: &CommandSpec) -> Result<(), Failure> {
+pub(super) fn check_options(options: &CommandSpec) -> Result<(), Failure> {
     if options.gang.is_none() {
         return Ok(());
     }

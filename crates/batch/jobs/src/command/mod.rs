@@ -30,3 +30,4 @@ pub(crate) mod transfer;
 mod validate;
 
 pub use arguments::{describe_command, has_placeholder};
+pub(crate) use validate::explain_malformed;

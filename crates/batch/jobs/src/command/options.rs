@@ -58,7 +58,7 @@ impl CommandSpec {
     /// # Errors
     ///
     /// Fails if one has a placeholder.
-    pub fn record_set(job: &mut Job, set: Vec<String>) -> Result<(), Failure> {
+    pub(crate) fn record_set(job: &mut Job, set: Vec<String>) -> Result<(), Failure> {
         // As a whole value, `{}` is an empty JSON object.
         let has_placeholder =
             |text: &&String| has_placeholder_for(job, text.trim_end_matches("={}"));

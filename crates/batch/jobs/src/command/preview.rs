@@ -6,8 +6,8 @@ use piecework_client::untyped::Failure;
 
 use super::{script, spec::CommandSpec};
 use crate::object::{
-    access::main_container,
-    fields::{find_inputs, refers_to_item},
+    access::{find_variable, main_container},
+    fields::{find_inputs, refers_to_item, unescape},
 };
 
 /// Passes the command of each item to `print`, in order. `chunks` hold the Job's input lines.
@@ -18,10 +18,15 @@ pub fn print_commands(
 ) -> Result<(), Failure> {
     let env = CommandSpec::from_job(job).unwrap_or_default().execution.env;
     visit_commands(job, chunks, &mut |words, values| {
-        let (own, others): (Vec<_>, Vec<_>) =
-            values.iter().cloned().partition(|(name, _)| env.iter().any(|(own, _)| own == name));
+        let mut others = values.to_vec();
+        others.retain(|(name, _)| env.iter().all(|(own, _)| own != name));
         let command = format_command(words, &others);
-        let own = own.iter().map(|(name, value)| format!("{name}={}", quote(value)));
+        let own = env.iter().filter_map(|(name, _)| {
+            let filled =
+                values.iter().find(|(each, _)| each == name).map(|(_, value)| value.clone());
+            let constant = || unescape(find_variable(main_container(job), name)?.value.as_ref()?);
+            Some(format!("{name}={}", quote(&filled.or_else(constant)?)))
+        });
         let own = Vec::from_iter(own).join(" ");
         print(match script::find_in_command(words) {
             _ if own.is_empty() => command,

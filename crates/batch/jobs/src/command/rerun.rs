@@ -1,4 +1,7 @@
 //! Derives a new Job from a finished one.
+//!
+//! The caller's own command is built again from its options. A copy is made only of a Job that they
+//! do not describe, such as a manifest, and of another user's Job.
 
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
@@ -22,20 +25,19 @@ use piecework_batch_api::{
     },
     run_time::DEFAULT_RUN_TIME_ANNOTATION,
     sweep::{
-        Continuation, DIRECTORY_ANNOTATION, MANIFESTS_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL,
-        SWEEP_ANNOTATION,
+        Continuation, DEPENDS_ON_ANNOTATION, DIRECTORY_ANNOTATION, MANIFESTS_ANNOTATION,
+        NAME_INFIX, OPTIONS_ANNOTATION, RERUN_OF_LABEL, SWEEP_ANNOTATION,
     },
     transfer::NEXT_RERUN_ANNOTATION,
     variables::has_unreadable_input,
 };
 use piecework_client::untyped::Failure;
-use piecework_snapshot::relocation::Relocation;
 
 use super::{
-    arguments::has_placeholder_for,
+    arguments::{describe_command, has_placeholder_for},
     build,
     cpus::{self, Cpus},
-    execution, files, gang, portability,
+    execution, files, gang, gpus, portability,
     sources::{Grid, Source},
     spec::CommandSpec,
     validate::validate,
@@ -44,14 +46,15 @@ use crate::{
     command::caller::Caller,
     object::{
         access::{
-            find_annotation, job_spec, job_spec_mut, main_container, main_container_mut,
-            remove_annotations, remove_keys, set_annotation,
+            find_annotation, find_variable, job_spec, job_spec_mut, main_container,
+            main_container_mut, remove_annotations, remove_keys, set_annotation,
         },
         fields::{
-            has_terminal, is_single_command, make_stdin_unreadable, open_stdin, reads_stdin,
-            uses_host, uses_work_directory,
+            escape, find_program, has_terminal, is_single_command, make_stdin_unreadable,
+            open_stdin, reads_stdin, uses_host, uses_work_directory,
         },
     },
+    submit::plan::JobOrigin,
     sweep::ItemList,
 };
 
@@ -85,32 +88,25 @@ const KUEUE_ADMISSION_KEYS: [&str; 5] = [
     "kueue.x-k8s.io/workload",
 ];
 
-/// Returns whether `changes` require building the Job again from its recorded options. Other
-/// changes, such as a new memory limit, can be applied to a copy of any Job.
-pub fn needs_rebuild(earlier: &Job, changes: &CommandSpec) -> bool {
-    let CommandSpec { name, image, upload, is_queued, execution, policies, .. } = changes.clone();
+/// Returns whether `changes` reach the command, its items or its files, which takes the recorded
+/// options. Other changes, such as a new memory limit, can also be applied to a copy of any Job.
+pub(crate) fn changes_command(earlier: &Job, changes: &CommandSpec) -> bool {
+    let CommandSpec { name, stale, image, upload, execution, policies, .. } = changes.clone();
     let image = image.filter(|_| !uses_host(earlier));
     let upload = upload.filter(|_| uses_work_directory(earlier));
     // Placeholders in variables also decide whether the values are appended to the command.
-    let recorded = CommandSpec::from_job(earlier).unwrap_or_default().execution.env;
-    let replaced =
-        recorded.iter().filter(|(name, _)| execution.list_variables().any(|new| new == name));
-    let has_template = replaced.chain(&execution.env).any(|(_, value)| {
-        // The second form finds an escaped placeholder, whose braces the builder must halve.
-        has_placeholder_for(earlier, value)
-            || has_placeholder_for(earlier, &value.replace("{{", "{"))
-    });
-    has_template
-        || *changes
-            != CommandSpec {
-                name,
-                image,
-                upload,
-                is_queued,
-                execution,
-                policies,
-                ..CommandSpec::default()
-            }
+    let mut replaced = CommandSpec::from_job(earlier).unwrap_or_default().execution.env;
+    replaced.retain(|(name, _)| execution.list_variables().any(|new| new == name));
+    let others =
+        CommandSpec { name, stale, image, upload, execution, policies, ..CommandSpec::default() };
+    let mut variables = replaced.iter().chain(&others.execution.env);
+    *changes != others || variables.any(|(_, value)| is_template(earlier, value))
+}
+
+/// Returns whether the builder would replace a part of `value` in a variable of `job`.
+fn is_template(job: &Job, value: &str) -> bool {
+    // The second form finds an escaped placeholder, whose braces the builder must halve.
+    has_placeholder_for(job, value) || has_placeholder_for(job, &value.replace("{{", "{"))
 }
 
 /// What a rerun is made from. The resulting Job has all items of the sweep. The caller then selects
@@ -124,15 +120,36 @@ pub struct Template<'a> {
 }
 
 impl Template<'_> {
-    /// Returns new inputs, and a copy of the newest Job with `changes`, apart from its image and upload.
+    /// Returns the new Job with `changes`, apart from their image and upload, and its inputs. `grid`
+    /// has the items of any sources in `changes`. There is no `caller` for another user's Job.
     ///
     /// # Errors
     ///
     /// Fails if `changes` do not suit the Job.
-    pub fn copy(
+    pub fn derive(
         &self,
         changes: &CommandSpec,
-        caller_cpus: u32,
+        grid: Option<Grid>,
+        caller: Option<&Caller>,
+        random: [u8; 5],
+    ) -> Result<(JobOrigin, Vec<ConfigMap>, Job), Failure> {
+        let built = self.build(changes, grid, caller, random);
+        let describe = |job: &Job| describe_command(main_container(job));
+        // A Job can differ from its options if kubectl has created an edited copy of it, or if an
+        // earlier release gave them another meaning.
+        let is_faithful =
+            built.as_ref().is_ok_and(|(_, job)| describe(job) == describe(self.newest));
+        if is_faithful || changes_command(self.newest, changes) {
+            return built.map(|(inputs, job)| (JobOrigin::Options, inputs, job));
+        }
+        let (inputs, job) = self.copy(changes, caller, random)?;
+        Ok((JobOrigin::Copy, inputs, job))
+    }
+
+    fn copy(
+        &self,
+        changes: &CommandSpec,
+        caller: Option<&Caller>,
         random: [u8; 5],
     ) -> Result<(Vec<ConfigMap>, Job), Failure> {
         let mut job = copy_definition(self.newest);
@@ -156,31 +173,15 @@ impl Template<'_> {
         if ItemIndexes::from_job(self.newest).is_some() {
             execution::set_items(&mut job, &self.items.indexes)?;
         }
-        if gang::uses_gang(&job) {
-            gang::check_execution(&changes.execution)?;
+        if let Some(caller) = caller.filter(|_| find_annotation(&job, OPTIONS_ANNOTATION).is_some())
+        {
+            build::set_umask(&mut job, caller);
         }
-        execution::apply(&mut job, &changes.execution, caller_cpus)?;
-        build::apply_policies(&mut job, &changes.policies);
-        if let Ok(options) = CommandSpec::from_job(self.newest) {
-            let options = options.merge(changes)?;
-            if options.takes_default_cpu() {
-                cpus::request_default(&mut job);
-            }
-            execution::apply_default_batches(&mut job, &options);
-            options.record(&mut job);
-        } else if changes.execution.cpus == Some(Cpus::All) {
-            return Err(Failure::usage("--cpus all is only for commands; give a number"));
-        }
+        apply_limits(&mut job, changes, caller.map_or(1, |caller| caller.cpus))?;
         Ok((inputs, job))
     }
 
-    /// Like [`Self::copy`], but builds the Job from its recorded options. `grid` has the items of any
-    /// sources in `changes`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if there is no `caller` or the Job has no options, or if the result is invalid.
-    pub fn rebuild(
+    fn build(
         &self,
         changes: &CommandSpec,
         mut grid: Option<Grid>,
@@ -200,6 +201,11 @@ impl Template<'_> {
             return Err(refuse("the fields from its --set would be lost"));
         }
         let caller = caller.ok_or_else(|| refuse("it is another user's"))?;
+        if let Some(name) = self.find_literal_template(&options, changes) {
+            return Err(refuse(&format!(
+                "an earlier release took the braces in --env {name} as text"
+            )));
+        }
         let directory = find_annotation(self.newest, DIRECTORY_ANNOTATION).map(Into::into);
         let caller = Caller { directory, ..caller.clone() };
         options.name = Some(name);
@@ -211,7 +217,6 @@ impl Template<'_> {
             options.sources = vec![Source::Lines { file: String::new(), is_null_separated: false }];
             grid = Some(Grid::from_lines(&self.items.parameters, &self.items.lines));
         }
-        gang::check_options(&options)?;
         let (inputs, mut job) = build::build(&options, grid.as_ref(), &caller, random)?;
         if keeps_items {
             execution::set_items(&mut job, &self.items.indexes)?;
@@ -223,8 +228,24 @@ impl Template<'_> {
         Ok((inputs, job))
     }
 
-    /// Copies from the newest Job what is not part of its options: the exact image, the uploaded
-    /// snapshot with its links, the `--on-failure` command and the use of standard input.
+    /// Returns a variable that stays, and whose placeholder the newest Job has not filled.
+    fn find_literal_template<'a>(
+        &self,
+        options: &'a CommandSpec,
+        changes: &CommandSpec,
+    ) -> Option<&'a String> {
+        let is_literal = |(name, value): &&(String, String)| {
+            let variable = find_variable(main_container(self.newest), name);
+            variable.is_some_and(|variable| variable.value == Some(escape(value)))
+                && is_template(self.newest, value)
+                && changes.execution.list_variables().all(|new| new != name)
+        };
+        options.execution.env.iter().find(is_literal).map(|(name, _)| name)
+    }
+
+    /// Copies from the newest Job what is not part of its options: the exact image, the kind of
+    /// GPU, the uploaded snapshot, the place of the `--on-failure` command, the use of standard input,
+    /// and the records that a rerun compares.
     fn keep_submitted(&self, job: &mut Job, options: &CommandSpec) {
         let keeps_image = !options.host && !uses_host(self.newest);
         if keeps_image {
@@ -234,14 +255,25 @@ impl Template<'_> {
             (IMAGE_ANNOTATION, keeps_image),
             (UPLOAD_ANNOTATION, options.upload.is_some()),
             (extensions::ON_FAILURE_ANNOTATION, true),
+            (
+                extensions::PROGRAM_ANNOTATION,
+                options.host && find_program(job) == find_program(self.newest),
+            ),
+            (DEPENDS_ON_ANNOTATION, true),
         ] {
             if let Some(value) = find_annotation(self.newest, key).filter(|_| is_kept) {
                 set_annotation(job, key, value);
             }
         }
+        if let Some(request) = &options.execution.gpus
+            && let Some(kind) = request.kind.clone().or_else(|| gpus::find_kind(self.newest))
+        {
+            gpus::apply(job, &kind, request.count);
+        }
         if options.upload.is_some() {
-            let links = files::read_relocation(self.newest).links;
-            files::write_relocation(job, &Relocation { links, ..files::read_relocation(job) });
+            let mut relocation = files::read_relocation(self.newest);
+            relocation.directories.extend(files::read_relocation(job).directories);
+            files::write_relocation(job, &relocation);
         }
         if reads_stdin(self.newest) && is_single_command(job) {
             open_stdin(job, has_terminal(self.newest));
@@ -249,6 +281,27 @@ impl Template<'_> {
             make_stdin_unreadable(job);
         }
     }
+}
+
+/// Applies the limits and policies of `changes` to a Job that exists, and records them among its
+/// options if it has any.
+pub(crate) fn apply_limits(job: &mut Job, changes: &CommandSpec, cpus: u32) -> Result<(), Failure> {
+    if gang::uses_gang(job) {
+        gang::check_execution(&changes.execution)?;
+    }
+    execution::apply(job, &changes.execution, cpus)?;
+    build::apply_policies(job, &changes.policies);
+    if let Ok(options) = CommandSpec::from_job(job) {
+        let options = options.merge(changes)?;
+        if options.takes_default_cpu() {
+            cpus::request_default(job);
+        }
+        execution::apply_default_batches(job, &options);
+        options.record(job);
+    } else if changes.execution.cpus == Some(Cpus::All) {
+        return Err(Failure::usage("--cpus all is only for commands; give a number"));
+    }
+    Ok(())
 }
 
 /// Returns whether some items of `job` can run without the others.

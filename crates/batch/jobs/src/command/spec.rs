@@ -2,12 +2,13 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use piecework_api::{InvalidValue, quantity::Quantity};
+use piecework_api::{InvalidValue, names, quantity::Quantity};
 use piecework_batch_api::items::batch::BatchSize;
+use piecework_images::reference::Reference;
 use serde::{Deserialize, Serialize};
 
 use super::{cpus::Cpus, gpus::GpuRequest, sources::Source};
-use crate::{command::duration::parse_positive, limits::MIN_MEMORY_BYTES};
+use crate::{command::duration::parse_positive, history::parse_job, limits::MIN_MEMORY_BYTES};
 
 /// A Job that runs one command, once or for each item.
 ///
@@ -149,6 +150,22 @@ pub struct Mount {
     pub kind: String,
     pub destination: String,
     pub is_read_only: bool,
+}
+
+/// Checks the value of `--name`, `--after` and its variants.
+pub fn parse_name(text: &str) -> Result<String, InvalidValue> {
+    let name = parse_job(text)?;
+    if name.len() > names::MAX_LABEL_BYTES || !names::validate_dns_subdomain(&name).is_empty() {
+        return Err(InvalidValue::new(
+            "use at most 63 lowercase letters, digits and hyphens, such as my-job",
+        ));
+    }
+    Ok(name)
+}
+
+/// Checks the value of `--image`.
+pub fn parse_image(text: &str) -> Result<String, piecework_images::Error> {
+    Reference::parse(text).map(|_| text.to_owned())
 }
 
 /// Checks a path in the container.

@@ -9,6 +9,7 @@ use piecework_api::{
 use piecework_batch_api::validation::EXTRA_RULES;
 use piecework_client::untyped::Failure;
 use piecework_codec::Codec;
+use serde_json::Value;
 
 use crate::object::fields::encode;
 
@@ -23,8 +24,16 @@ pub fn validate(job: &Job) -> Result<(), Failure> {
 
 /// Like [`validate`], for a Job or CronJob.
 pub(super) fn validate_as(kind: &str, job: &impl Codec) -> Result<(), Failure> {
+    validate_object(kind, encode(job)?)
+}
+
+/// Says what is wrong with an object that cannot be read as a Job.
+pub(crate) fn explain_malformed(job: Value) -> Failure {
+    validate_object("Job", job).err().unwrap_or_else(|| Failure::usage("the Job is malformed"))
+}
+
+fn validate_object(kind: &str, mut job: Value) -> Result<(), Failure> {
     let Some(kind) = kinds::by_kind("batch/v1", kind) else { return Ok(()) };
-    let mut job = encode(job)?;
     // The server would assign these.
     job["metadata"]["namespace"] = "default".into();
     job["metadata"]["uid"] = "0".into();

@@ -137,16 +137,6 @@ pub fn find_program(job: &Job) -> Option<String> {
     unescape(main_container(job).command.as_ref()?.first().filter(|_| is_command(&job.metadata))?)
 }
 
-/// Returns whether the Pod template of a Job, Deployment or similar object uses the host image.
-pub fn uses_host_image(object: &Value) -> bool {
-    ["initContainers", "containers"]
-        .iter()
-        .filter_map(|list| object["spec"]["template"]["spec"][list].as_array())
-        .flatten()
-        .filter_map(|container| container["image"].as_str())
-        .any(piecework_images::host::is_host_image)
-}
-
 /// Returns the location of the Job's input lines, if it has any.
 pub fn find_inputs(job: &Job) -> Option<Inputs> {
     Inputs::parse(find_annotation(job, INPUTS_ANNOTATION)?).ok()

@@ -24,13 +24,15 @@ use crate::{
     results::source::{Patience, Reconnect},
 };
 
-/// A ConfigMap or Secret that a submission has created, or has asked the server to create.
+/// A ConfigMap or Secret that a submission has created, has asked the server to create, or shares.
 #[derive(Debug)]
 pub struct CreatedInput {
     pub path: String,
     namespace: String,
     /// The name by which a Job refers to it.
     name: String,
+    /// The chunk, if an earlier submission has created it for other Jobs.
+    pub(super) shared: Option<Value>,
 }
 
 /// Returns whether `object` is an input ConfigMap.
@@ -38,7 +40,7 @@ pub fn is_chunk(object: &Value) -> bool {
     object["kind"] == "ConfigMap" && object["metadata"]["labels"][INPUTS_LABEL].is_string()
 }
 
-/// Creates a chunk and adds it to `created`. An identical one that already exists is left alone.
+/// Creates a chunk and adds it to `created`. An identical one that already exists is shared.
 ///
 /// # Errors
 ///
@@ -52,14 +54,20 @@ pub async fn create(
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let collection = namespace_path::<ConfigMap>(namespace);
     let path = format!("{collection}/{}", escape(&text(&chunk["metadata"]["name"])));
+    let name = text(&chunk["metadata"]["labels"][INPUTS_LABEL]);
+    let input =
+        CreatedInput { path: path.clone(), namespace: namespace.into(), name, shared: None };
     match client.get(&path).await {
-        Ok(existing) if existing["data"] == chunk["data"] => return Ok(()),
+        Ok(existing) if existing["data"] == chunk["data"] => {
+            // One without owners is the user's own, and must not be deleted with these Jobs.
+            if existing["metadata"]["ownerReferences"][0].is_object() {
+                created.push(CreatedInput { shared: Some(chunk.clone()), ..input });
+            }
+            return Ok(());
+        }
         Ok(_) => {}
         // Recorded first, so that an interrupted request is rolled back too.
-        Err(failure) if failure.is_not_found() => {
-            let name = text(&chunk["metadata"]["labels"][INPUTS_LABEL]);
-            created.push(CreatedInput { path: path.clone(), namespace: namespace.into(), name });
-        }
+        Err(failure) if failure.is_not_found() => created.push(input),
         Err(failure) => return Err(failure),
     }
     let result = client.post(&collection, chunk).await.map(drop);
@@ -141,7 +149,7 @@ pub(super) async fn create_secret(
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data});
     let path = format!("{collection}/{}", escape(&name));
-    created.push(CreatedInput { path, namespace, name: name.clone() });
+    created.push(CreatedInput { path, namespace, name: name.clone(), shared: None });
     let result = client.post(&collection, &secret).await.map(|_| name);
     created.pop_if(|_| result.as_ref().is_err_and(|failure| (400..500).contains(&failure.code())));
     result
@@ -174,6 +182,10 @@ pub async fn set_owners(
                 json!({"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid})
             })
             .collect();
+        if let Some(chunk) = &input.shared {
+            reconnect.retry(|| add_owners(client, input, chunk, &owners)).await?;
+            continue;
+        }
         let patch = json!({"metadata": {"ownerReferences": owners}});
         match reconnect.retry(|| client.merge_patch(&input.path, &patch)).await {
             // The variables of a Job that has already ended are gone.
@@ -182,4 +194,34 @@ pub async fn set_owners(
         }
     }
     Ok(())
+}
+
+/// Adds `owners` to those of a shared chunk, or creates it again if it has gone with them.
+async fn add_owners(
+    client: &ApiClient,
+    input: &CreatedInput,
+    chunk: &Value,
+    owners: &[Value],
+) -> Result<(), Failure> {
+    loop {
+        let stored = match client.get(&input.path).await {
+            Err(failure) if failure.is_not_found() => None,
+            stored => Some(stored?),
+        };
+        let mut object = stored.as_ref().unwrap_or(chunk).clone();
+        let references = &mut object["metadata"]["ownerReferences"];
+        let mut all = references.as_array().cloned().unwrap_or_default();
+        all.retain(|owner| !owners.contains(owner));
+        *references = json!([&all[..], owners].concat());
+        let written = match stored {
+            Some(_) => client.put(&input.path, &object).await,
+            None => client.post(&namespace_path::<ConfigMap>(&input.namespace), &object).await,
+        };
+        match written {
+            // Another submission or the garbage collector came first.
+            Err(failure) if failure.code() == 409 => {}
+            Err(failure) if failure.is_not_found() && stored.is_some() => {}
+            written => return written.map(drop),
+        }
+    }
 }

@@ -1,23 +1,27 @@
-//! The steps around the creation of a Job: checks, inputs, TTLs, webhooks and removal.
+//! Creates Jobs. A [`submission`] takes the [`plan`] of each through the other modules' steps.
 
 pub mod capacity;
 pub mod created;
 pub mod dependencies;
 pub mod gang;
+pub mod gpus;
 mod host_nodes;
 pub mod image;
 pub mod inputs;
 pub mod name_reuse;
 mod namespace_policy;
 pub mod notice;
-pub mod preflight;
+pub mod plan;
+mod preflight;
 mod project;
+mod rejection;
 pub mod request;
 pub mod rerun;
 pub mod schedule;
 pub mod service_pods;
 mod shell_probe;
 pub mod stop;
+pub mod submission;
 pub mod transfer;
 pub mod ttl;
 pub mod updates;

@@ -12,7 +12,7 @@ use piecework_explain::{explain, text::neutralize};
 use piecework_reconcile::batch::notice::{FAILED_REASON, build_job, find_condition, format_name};
 use tokio::time::sleep;
 
-use super::{created::CreatedJob, preflight, request::SubmitRequest};
+use super::{created::CreatedJob, plan::JobOrigin, preflight, request::SubmitRequest};
 use crate::{
     command::{host, notice},
     limits::WEBHOOK_POLL_INTERVAL,
@@ -52,7 +52,8 @@ pub async fn check(
     let checking = async {
         host::resolve_program(&mut command, caller)?;
         let is_ephemeral = request.is_ephemeral_server;
-        preflight::check(client, &mut command, Some(caller), is_ephemeral, true, &[]).await?;
+        preflight::check(client, &mut command, Some(caller), is_ephemeral, JobOrigin::Options, &[])
+            .await?;
         let path =
             format!("{}?dryRun=All", namespace_path::<Job>(&job.namespace().unwrap_or_default()));
         client.post(&path, &encode(&command)?).await

@@ -32,7 +32,7 @@ use crate::{
         requests::{decode, list_typed},
     },
     results::source::ensure_readable,
-    submit::request::SubmitRequest,
+    submit::{plan::JobOrigin, request::SubmitRequest},
 };
 
 pub(super) const HOST_REFUSED: &str = "--host is not allowed on this server; use --image, or start \
@@ -48,8 +48,7 @@ async fn has_default_cpu_limit(client: &ApiClient, job: &Job) -> bool {
 }
 
 /// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run
-/// on this machine's node whatever its template says. `is_generated` is set if it comes directly
-/// from options, of which `sources` gave its items.
+/// on this machine's node whatever its template says. `sources` are the options that gave its items.
 ///
 /// # Errors
 ///
@@ -59,7 +58,7 @@ pub async fn check(
     job: &mut Job,
     caller: Option<&Caller>,
     is_ephemeral_server: bool,
-    is_generated: bool,
+    origin: JobOrigin,
     sources: &[Source],
 ) -> Result<Option<String>, Failure> {
     let is_piecework = client.is_piecework().await?;
@@ -68,7 +67,7 @@ pub async fn check(
     } else if find_bucket(job).is_some() {
         portability::translate(job, sources, client.reporter())?;
     } else {
-        if is_generated {
+        if origin == JobOrigin::Options {
             portability::request_checksum(job);
         }
         portability::translate(job, sources, client.reporter())?;

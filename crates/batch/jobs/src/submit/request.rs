@@ -42,7 +42,7 @@ pub struct SubmitRequest {
     pub images_from: Option<Engine>,
     /// Set if nothing follows the Jobs after their creation.
     pub detach: bool,
-    /// Unset in the dashboard and for another user's Job, which this environment must not reach.
+    /// Unset for a manifest in the dashboard and for another user's Job, which this environment must not reach.
     pub caller: Option<Caller>,
     /// Receives the UID of each created Job, or of its original if it is a rerun.
     pub original_uids: Arc<OnceLock<Vec<String>>>,

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::custom_owner::CustomOwner;
-use piecework_batch_api::{attempts::is_command, history::JobOutcome, items::ItemIndexes};
+use piecework_batch_api::{
+    attempts::is_command, files::UPLOAD_ANNOTATION, history::JobOutcome, items::ItemIndexes,
+};
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use serde_json::Value;
@@ -15,40 +17,83 @@ use crate::{
         caller::Caller,
         files::{mirror_output_directories, request_upload},
         gang::uses_gang,
-        notice,
-        rerun::{Template, check_indexes, needs_rebuild, rename},
+        host::runs_as,
+        notice, passed_variables, references,
+        rerun::{Template, changes_command, check_indexes, rename},
         sources::{Grid, read_file, read_on_thread},
         spec::CommandSpec,
     },
-    object::{access::job_spec, fields::encode, manifest::write_job},
+    object::{
+        access::{find_annotation, job_spec},
+        authorship::find_other_user,
+        fields::{reads_stdin, uses_upload},
+    },
+    results::collect::collects_files,
     resume::{Resumption, keep_results, record_config_maps},
-    submit::{request::SubmitRequest, upload::Upload},
-    sweep::{ItemList, ItemSelection, Sweep},
+    submit::{
+        plan::{JobOrigin, JobPlan},
+        request::SubmitRequest,
+        upload::{Upload, abbreviate, reuse},
+    },
+    sweep::{ItemList, ItemSelection, Sweep, SweepBase},
 };
 
 /// What to run again, and with which changes.
 #[derive(Debug, Clone)]
 pub struct RerunSpec {
-    /// The name or UID of a Job, which may have been deleted.
-    pub job: String,
     pub selection: ItemSelection,
     /// With a name, the new Job starts a sweep of its own.
     pub changes: CommandSpec,
 }
 
-/// A Job that repeats an earlier one, and has not been created yet.
-pub struct Rerun {
-    /// The new Job. A copy keeps any fields that are unknown to this version.
-    pub manifest: Value,
-    pub inputs: Vec<ConfigMap>,
-    /// Its options, if it was built from them instead of copied.
-    pub options: Option<CommandSpec>,
-    /// The files of a new `--upload`.
-    pub upload: Option<Upload>,
+/// Removes the caller from `request` if the sweep is another user's.
+///
+/// # Errors
+///
+/// Fails if that user's Job would act with the caller's rights.
+pub async fn check_owner(
+    sweep: &Sweep,
+    spec: &RerunSpec,
+    request: &mut SubmitRequest,
+) -> Result<(), Failure> {
+    let job = &sweep.newest.job;
+    if let Some(caller) = &request.caller
+        && let Some(user) = find_other_user(&sweep.reader.client, job, caller).await?
+    {
+        if let Some(risk) = find_risk(job, spec, request) {
+            return Err(Failure::usage(format!(
+                "job/{} belongs to {user}, and {risk}",
+                sweep.name()
+            )));
+        }
+        request.caller = None;
+    }
+    Ok(())
 }
 
-/// Builds a rerun, which will be created beside the `supplied` objects. `request` has no caller for
-/// another user's Job. Reports a note and returns `None` if no item is left.
+/// Says how a rerun of another user's Job would use the caller's rights, and what to do instead.
+fn find_risk(job: &Job, spec: &RerunSpec, request: &SubmitRequest) -> Option<&'static str> {
+    if request.is_ephemeral_server {
+        Some("would run with your rights here; rerun it on its own server, or ask them to")
+    } else if spec.changes.name.is_some() {
+        Some("would become yours under another name; remove --name")
+    } else if reads_stdin(job) {
+        Some("would read your standard input; ask them to rerun it")
+    } else if spec.changes.upload.is_some() {
+        Some("its command could select your ignored files; remove --upload")
+    } else if uses_upload(job)
+        && spec.changes.execution.env.iter().any(|(_, value)| value.contains('/'))
+    {
+        Some("a path in --env would not lead to its uploaded files; ask them to rerun it")
+    } else if collects_files(job) && !request.detach {
+        Some("would write to your directory; add --detach, then use `piecework results --dir DIR`")
+    } else {
+        None
+    }
+}
+
+/// Builds a rerun, which will be created beside the `supplied` objects. Reports a note and returns
+/// `None` if no item is left. Call [`check_owner`] first.
 ///
 /// # Errors
 ///
@@ -58,7 +103,7 @@ pub async fn plan(
     spec: &RerunSpec,
     supplied: &[Value],
     request: &SubmitRequest,
-) -> Result<Option<Rerun>, Failure> {
+) -> Result<Option<JobPlan>, Failure> {
     check(sweep, spec)?;
     sweep.ensure_finished().await?;
     let client = &sweep.reader.client;
@@ -70,13 +115,7 @@ pub async fn plan(
     let mut items = sweep.read_list(newest).await?;
     let first = sweep.read_chain().await?.pop().unwrap_or_else(|| newest.clone());
     let template = Template { newest: &newest.job, first: &first.job, items: &items };
-    let is_rebuilt = needs_rebuild(&newest.job, changes);
-    let (inputs, mut job) = match is_rebuilt {
-        true => template.rebuild(changes, grid, caller, draw_name_suffix())?,
-        false => {
-            template.copy(changes, caller.map_or(1, |caller| caller.cpus), draw_name_suffix())?
-        }
-    };
+    let (origin, inputs, mut job) = template.derive(changes, grid, caller, draw_name_suffix())?;
     if let Some(command) = &changes.policies.on_failure {
         let caller = caller.ok_or_else(|| {
             let name = sweep.name();
@@ -125,10 +164,56 @@ pub async fn plan(
         None => sweep.link(&mut job, items.number, remainder.continuation).await?,
     }
     crate::submit::image::choose_for_rerun(client, &mut job, changes.image.as_deref())?;
-    let mut manifest = if is_rebuilt { encode(&job)? } else { newest.manifest.clone() };
-    write_job(&mut manifest, &job)?;
-    let options = CommandSpec::from_job(&job).ok().filter(|_| is_rebuilt);
-    Ok(Some(Rerun { manifest, inputs, options, upload }))
+    let base = SweepBase {
+        name: sweep.name().to_owned(),
+        newest: Some(newest.clone()),
+        ..SweepBase::default()
+    };
+    let mut plan = JobPlan {
+        job,
+        inputs,
+        origin,
+        manifest: if origin == JobOrigin::Copy { newest.manifest.clone() } else { Value::Null },
+        given: changes.clone(),
+        upload,
+        base: Some(base),
+        ..JobPlan::default()
+    };
+    if request.is_ephemeral_server {
+        let missing = references::find_missing(&plan.encode()?, supplied).join(", ");
+        if !missing.is_empty() {
+            return Err(Failure::usage(format!(
+                "job/{} needs {missing}, which history does not keep; pass a manifest with -f FILE",
+                sweep.name()
+            )));
+        }
+    }
+    if plan.upload.is_none() {
+        reuse_snapshot(sweep, &mut plan, request).await?;
+    }
+    Ok(Some(plan))
+}
+
+/// Makes the new paths of a rerun lead to the earlier Job's snapshot, if it has one.
+async fn reuse_snapshot(
+    sweep: &Sweep,
+    JobPlan { job, inputs, given, .. }: &mut JobPlan,
+    request: &SubmitRequest,
+) -> Result<(), Failure> {
+    let Some(digest) = find_annotation(job, UPLOAD_ANNOTATION) else { return Ok(()) };
+    let client = &sweep.reader.client;
+    client.report(&format!(
+        "using the same files as before (snapshot {}); --upload DIR takes a new snapshot",
+        abbreviate(digest)
+    ));
+    let has_new_paths = changes_command(&sweep.newest.job, given)
+        || !given.execution.env.is_empty()
+        || passed_variables::list_names(job).next().is_some();
+    let caller = request.caller.as_ref();
+    if caller.is_some_and(|caller| runs_as(job, caller) || has_new_paths) {
+        reuse(client, job, &request.namespace, inputs, caller).await?;
+    }
+    Ok(())
 }
 
 /// Chooses the files of `directory` for `job`, in place of its earlier snapshot.
@@ -172,7 +257,7 @@ fn check(sweep: &Sweep, spec: &RerunSpec) -> Result<(), Failure> {
 /// sweep's outcome or the options that a later `--resume` compares.
 fn is_worth_recording(sweep: &Sweep, job: &Job, changes: &CommandSpec) -> bool {
     let has_news = sweep.status().outcome != JobOutcome::Complete
-        || needs_rebuild(&sweep.newest.job, changes)
+        || changes_command(&sweep.newest.job, changes)
         || changes.execution.list_variables().next().is_some();
     has_news
         && changes.name.is_none()

@@ -22,7 +22,7 @@ pub struct FieldOverride {
 
 impl FieldOverride {
     /// Returns `FIELD=VALUE`.
-    pub(crate) fn format_change(&self) -> String {
+    pub fn format_change(&self) -> String {
         format!("{}={}", self.field, self.text)
     }
 }

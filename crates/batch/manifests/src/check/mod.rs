@@ -24,17 +24,17 @@ use futures::future::LocalBoxFuture;
 use host::CheckHost;
 use piecework_client::untyped::{ApiClient, Reporter, Silent, discovery::Resources};
 use piecework_explain::{Argument, Blocker, text::neutralize};
-use piecework_jobs::{command::spec::CommandSpec, submit::inputs};
+use piecework_jobs::submit::inputs;
 
 use crate::{
-    adapt::{self, Adaptations, overrides::FieldOverride},
+    adapt::{self, Adaptations},
     definitions::is_custom,
     error::{REJECTED, RunError},
     finding::{Finding, Report},
     limits::MAX_ADAPT_ROUNDS,
+    manifests::Manifests,
     remedy::{Advisor, command::hide_values},
     variables,
-    workload::Workload,
 };
 
 pub use late::BlockerMonitor;
@@ -46,8 +46,7 @@ pub struct Check<'a> {
     pub command_line: &'a [String],
     /// The namespace for objects that do not specify one.
     pub namespace: &'a str,
-    /// Set for `--check`. Otherwise server warnings are left to the run that follows, and a Job
-    /// built from the command line is not rehearsed.
+    /// Set for `--check`. Otherwise server warnings are left to the run that follows.
     pub is_standalone: bool,
     /// Set for `--strict`: a blocker counts even if a Pod of the run may remove it, or if the run
     /// could go ahead with a warning.
@@ -57,21 +56,15 @@ pub struct Check<'a> {
 
 impl Check<'_> {
     /// Applies `--set`, `--volume`, `--secret` and `--configmap`.
-    pub fn supply(&self, workload: &mut Workload) -> Result<(), RunError> {
+    pub fn supply(&self, manifests: &mut Manifests) -> Result<(), RunError> {
         if self.options.adapt {
-            self.report_notes(&adapt::convert(&mut workload.cron_jobs));
-            self.report_notes(&adapt::convert(&mut workload.documents));
+            self.report_notes(&adapt::convert(&mut manifests.cron_jobs));
+            self.report_notes(&adapt::convert(&mut manifests.documents));
         }
-        adapt::overrides::reject_replaced(&workload.cron_jobs, &self.options.overrides)?;
-        let all = workload.documents.iter_mut().chain(&mut workload.cron_jobs);
+        adapt::overrides::reject_replaced(&manifests.cron_jobs, &self.options.overrides)?;
+        let all = manifests.documents.iter_mut().chain(&mut manifests.cron_jobs);
         self.report_notes(&adapt::overrides::apply(all, &self.options.overrides)?);
-        if !self.options.overrides.is_empty() {
-            let set = self.options.overrides.iter().map(FieldOverride::format_change).collect();
-            let mut recorded = Ok(());
-            workload.edit_command(|job| recorded = CommandSpec::record_set(job, set))?;
-            recorded?;
-        }
-        self.report_notes(&adapt::supply(&mut workload.documents, self.options, self.namespace)?);
+        self.report_notes(&adapt::supply(&mut manifests.documents, self.options, self.namespace)?);
         Ok(())
     }
 
@@ -83,15 +76,12 @@ impl Check<'_> {
     /// Fails with the list of remaining blockers, or if the scratch server fails.
     pub fn rehearse<'a>(
         &'a self,
-        workload: &'a mut Workload,
+        manifests: &'a mut Manifests,
         host: &'a dyn CheckHost,
     ) -> LocalBoxFuture<'a, Result<usize, RunError>> {
         // Boxed so that the future is compiled in this crate instead of in each caller.
         Box::pin(async move {
-            if self.can_skip(workload) {
-                return Ok(0);
-            }
-            let documents = &mut workload.documents;
+            let documents = &mut manifests.documents;
             let advisor = Advisor::new(documents, self.namespace);
             if !self.is_standalone {
                 // The rehearsal is silent then, and the run would not repeat these warnings.
@@ -123,9 +113,9 @@ impl Check<'_> {
                 };
                 if changes.is_empty() {
                     self.report_notes(&verdict.notes);
-                    self.conclude(client, workload, verdict.findings, Some((host, &advisor)))
+                    self.conclude(client, manifests, verdict.findings, Some((host, &advisor)))
                         .await?;
-                    self.report_custom_data(workload);
+                    self.report_custom_data(manifests);
                     return Ok(verdict.notes.len());
                 }
                 self.report_notes(&changes);
@@ -143,25 +133,22 @@ impl Check<'_> {
     /// Fails with the list of invalid objects, or if the server is unreachable.
     pub fn validate<'a>(
         &'a self,
-        workload: &'a Workload,
+        manifests: &'a Manifests,
         client: kube::Client,
         is_followed: bool,
     ) -> LocalBoxFuture<'a, Result<(), RunError>> {
         Box::pin(async move {
-            if self.can_skip(workload) {
-                return Ok(());
-            }
             let api = self.connect(client.clone(), self.is_standalone);
             let resources = Resources::discover(&api).await?;
             let creator = rejection::Creator {
                 client: &api,
                 resources,
                 namespace: self.namespace,
-                documents: &workload.documents,
+                documents: &manifests.documents,
             };
             let mut findings =
-                redefinitions::find(&workload.documents, self.namespace, true, &*self.reporter);
-            for (index, document) in workload.documents.iter().enumerate() {
+                redefinitions::find(&manifests.documents, self.namespace, true, &*self.reporter);
+            for (index, document) in manifests.documents.iter().enumerate() {
                 if !inputs::is_chunk(&document.object) {
                     let (_, mut blockers) =
                         creator.create(&variables::stand_in(document), true).await?;
@@ -173,11 +160,11 @@ impl Check<'_> {
                     );
                 }
             }
-            variables::explain(&workload.documents, &mut findings);
-            secrets::explain_encrypted(&workload.documents, &mut findings);
-            self.conclude(client, workload, findings, None).await?;
+            variables::explain(&manifests.documents, &mut findings);
+            secrets::explain_encrypted(&manifests.documents, &mut findings);
+            self.conclude(client, manifests, findings, None).await?;
             if is_followed {
-                self.report_custom_data(workload);
+                self.report_custom_data(manifests);
             }
             Ok(())
         })
@@ -188,11 +175,11 @@ impl Check<'_> {
     async fn conclude(
         &self,
         client: kube::Client,
-        workload: &Workload,
+        manifests: &Manifests,
         findings: Vec<Finding>,
         trial: Option<(&dyn CheckHost, &Advisor<'_>)>,
     ) -> Result<(), RunError> {
-        let Workload { documents, cron_jobs, .. } = workload;
+        let Manifests { documents, cron_jobs, .. } = manifests;
         let mut cron_findings = Vec::new();
         if !cron_jobs.is_empty() {
             let client = &self.connect(client, false);
@@ -211,7 +198,7 @@ impl Check<'_> {
         }
         let mut warnings = Report::default();
         warnings.add(documents, &secrets::find_placeholders(documents, &findings), &[]);
-        warnings.append(workload.hook_report.clone());
+        warnings.append(manifests.hook_report.clone());
         if !self.is_strict {
             self.report_notes(&std::mem::take(&mut warnings).format_warnings());
         }
@@ -220,7 +207,9 @@ impl Check<'_> {
         }
         let mut report = Report::default();
         let mut cron_report = Report::default();
-        let words: &[String] = match trial.filter(|_| !workload.is_generated) {
+        // The remedies edit files, which a command does not have.
+        let has_files = documents.iter().any(|document| document.origin.has_source());
+        let words: &[String] = match trial.filter(|_| has_files) {
             Some((host, advisor)) => {
                 // If the trial fails, the blockers that are known by then still stand.
                 let _ = self
@@ -252,9 +241,9 @@ impl Check<'_> {
     }
 
     /// Names each custom kind that has passed the check, since only a guess tells it from work.
-    fn report_custom_data(&self, workload: &Workload) {
+    fn report_custom_data(&self, manifests: &Manifests) {
         let mut kinds = BTreeSet::new();
-        for document in &workload.documents {
+        for document in &manifests.documents {
             if is_custom(&document.object) && kinds.insert(document.kind()) {
                 let note = "objects of this kind count as data, so the exit code does not cover \
                             them; if they are work for an operator, use `piecework with`";
@@ -265,10 +254,5 @@ impl Check<'_> {
 
     fn report_notes(&self, notes: &[String]) {
         notes.iter().for_each(|note| self.reporter.report(&neutralize(note)));
-    }
-
-    /// A generated Job refers to no other objects, and `preflight` reports its problems by option.
-    fn can_skip(&self, workload: &Workload) -> bool {
-        workload.is_generated && !self.is_standalone && !self.options.adapt
     }
 }

@@ -2,20 +2,17 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, PodSpec};
+use k8s_openapi::api::core::v1::Node;
 use piecework_client::{
     path::cluster_path,
     untyped::{ApiClient, Failure, Reporter, watcher::list},
 };
-use piecework_jobs::{
-    command::gpus::{self, DEFAULT_KIND, DeviceSupply, GpuRequest},
-    object::{
-        manifest::{read_job, write_job},
-        requests,
-    },
-};
 
-use crate::{adapt::objects::find_pod_spec, error::RunError, workload::Workload};
+use super::plan::JobPlan;
+use crate::{
+    command::gpus::{self, DEFAULT_KIND, DeviceSupply, GpuRequest},
+    object::requests,
+};
 
 /// Where a Job gets its GPUs.
 pub enum GpuSource {
@@ -48,13 +45,8 @@ impl GpuSource {
     }
 }
 
-impl Workload {
-    /// Returns the valid specs of its Pods and Pod templates.
-    pub fn iter_pod_specs(&self) -> impl Iterator<Item = PodSpec> {
-        self.objects().filter_map(|object| requests::decode(find_pod_spec(object)?).ok())
-    }
-
-    /// Sets the GPUs of the Job. The kind defaults to the one that the Job already uses, and then
+impl JobPlan {
+    /// Applies `--gpus`, if it is given. The kind defaults to the one that the Job already uses, and then
     /// to the one that `source` has.
     ///
     /// # Errors
@@ -63,14 +55,11 @@ impl Workload {
     /// cluster, also fails if there is no kind to choose or if this machine has too few GPUs.
     pub async fn request_gpus(
         &mut self,
-        request: GpuRequest,
         source: GpuSource,
         is_dry_run: bool,
         reporter: &dyn Reporter,
-    ) -> Result<(), RunError> {
-        let mut objects = self.documents.iter_mut().map(|document| &mut document.object);
-        let Some((mut job, object)) = objects.find_map(|object| Some((read_job(object)?, object)))
-        else {
+    ) -> Result<(), Failure> {
+        let Some(GpuRequest { kind, count }) = self.given.execution.gpus.clone() else {
             return Ok(());
         };
         let is_local = matches!(source, GpuSource::Machine(_));
@@ -78,8 +67,7 @@ impl Workload {
             result if is_dry_run => result.ok().flatten().filter(DeviceSupply::has_gpus),
             result => result?,
         };
-        let count = request.count;
-        let kind = match (request.kind.or_else(|| gpus::find_kind(&job)), &supply) {
+        let kind = match (kind.or_else(|| gpus::find_kind(&self.job)), &supply) {
             (Some(kind), _) => kind,
             (None, _) if count == 0 => return Ok(()),
             (None, Some(supply)) => {
@@ -97,14 +85,14 @@ impl Workload {
         let available = supply.filter(|_| !is_dry_run).map(|supply| supply.count(&kind));
         if let Some(available) = available.filter(|available| *available < i64::from(count)) {
             if is_local {
-                return Err(RunError::rejected(format!(
+                return Err(Failure::usage(format!(
                     "--gpus asks for {count} {kind}, but this machine has {available}; request \
                      fewer, or check --cdi-spec-dir"
                 )));
             }
             reporter.warn(&format!("no node has {count} {kind}, so the Job waits until one joins"));
         }
-        gpus::apply(&mut job, &kind, count);
-        Ok(write_job(object, &job)?)
+        gpus::apply(&mut self.job, &kind, count);
+        Ok(())
     }
 }

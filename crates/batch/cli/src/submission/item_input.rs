@@ -5,12 +5,11 @@ use piecework_explain::{Argument, text::neutralize};
 use piecework_jobs::command::{
     build::build,
     caller::{Caller, StdinKind},
-    gang, has_placeholder,
+    has_placeholder,
     sources::{Grid, Source},
     spec::{CommandSpec, PolicySpec},
 };
-
-use crate::remedy::command::{format_command, hide_values};
+use piecework_manifests::command_line::{format_command, hide_values};
 
 /// Says that input files are not read when the Jobs of `--after` have ended, but now.
 pub fn warn_about_early_read(spec: &CommandSpec, reporter: &dyn Reporter) {
@@ -50,9 +49,7 @@ pub fn require_source(
     let words = hide_values(words, &[]);
     let add =
         |option, value: &str| format_command(&words, &[Argument::Value(option, value.into())]);
-    let built =
-        gang::check_options(&trial).and_then(|()| build(&trial, grid.as_ref(), caller, [0; 5]));
-    let for_each_line = match built {
+    let for_each_line = match build(&trial, grid.as_ref(), caller, [0; 5]) {
         Ok(_) => add("--each-line", "-"),
         Err(failure) => format!("add --each-line - and correct this problem: {failure}"),
     };

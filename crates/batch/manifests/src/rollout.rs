@@ -1,0 +1,255 @@
+//! Creates the objects of manifests one stage at a time, after a check of all their Jobs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::{Pin, pin},
+    time::Duration,
+};
+
+use piecework_batch_api::sweep::MANIFESTS_ANNOTATION;
+use piecework_client::untyped::{ApiClient, Failure, Reporter, object::SelectedObject};
+use piecework_jobs::{
+    command::portability::forget_options,
+    object::{access::set_annotation, fields::is_job},
+    resume,
+    submit::{inputs, plan::JobPlan, submission::Submission},
+    suggestion::suggest,
+};
+use serde_json::json;
+
+use crate::{
+    apply::{ApplyOutcome, apply_one},
+    bare_pods,
+    check::providers::list_job_pods,
+    companions::is_companion,
+    definitions,
+    document::Document,
+    error::{INTERRUPTED, RunError},
+    fields::get_namespace,
+    limits::{INTERRUPTED_CREATION_TIMEOUT, WEBHOOK_STARTUP_TIMEOUT},
+    manifests::Manifests,
+    services::{Services, is_service},
+    stages::{Stage, plan_stages},
+    webhooks,
+};
+
+/// What a submission creates beside its Jobs. The default has nothing.
+#[derive(Default)]
+pub struct Rollout {
+    /// The Jobs, by the index of their document.
+    plans: BTreeMap<usize, JobPlan>,
+    pub services: Services,
+    /// The Pods that do work without a Job.
+    bare_pods: Vec<SelectedObject>,
+    /// Set if the manifest has webhooks, and services that may answer them.
+    serves_webhooks: bool,
+}
+
+impl Rollout {
+    /// Checks and completes the Jobs, of which the planned one becomes a document, and returns the
+    /// stages. `is_only_checked` is set if nothing will be created.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server cannot run a Job as specified, or if a request fails.
+    pub async fn prepare(
+        &mut self,
+        submission: &mut Submission<'_>,
+        manifests: &mut Manifests,
+        is_only_checked: bool,
+        reporter: &dyn Reporter,
+    ) -> Result<Vec<Stage>, Failure> {
+        let request = submission.request;
+        let paths = manifests.companion_files.find_paths(manifests.objects());
+        let companions = Vec::from_iter(manifests.objects().filter(|it| is_companion(it)).cloned());
+        let documents = &mut manifests.documents;
+        for name in BTreeSet::from_iter(documents.iter().filter_map(Document::namespace)) {
+            submission.provide_namespace(name).await?;
+        }
+        for (index, Document { object, .. }) in documents.iter().enumerate() {
+            if let Some(mut plan) = JobPlan::from_manifest(object) {
+                forget_options(&mut plan.job);
+                self.plans.insert(index, plan);
+            } else if is_job(object) {
+                // The server explains what is wrong with a malformed one.
+                submission.post(object, "All").await?;
+                return Err(Failure::usage(documents[index].format_message("", "is malformed")));
+            }
+        }
+        if let Some(plan) = manifests.planned.take() {
+            documents.push(plan.encode()?.into());
+            self.plans.insert(documents.len() - 1, *plan);
+        }
+        let stages = plan_stages(documents, request)?;
+        if let Some(paths) = paths.filter(|_| request.is_ephemeral_server) {
+            for JobPlan { job, .. } in self.plans.values_mut() {
+                set_annotation(job, MANIFESTS_ANNOTATION, json!(paths).to_string());
+                resume::record_config_maps(job, &companions);
+            }
+        }
+        self.serves_webhooks = documents.iter().any(|each| webhooks::adds_webhook(&each.object))
+            && documents.iter().any(|each| is_service(&each.object));
+        if self.serves_webhooks {
+            submission.is_transient = is_webhook_starting;
+        }
+        submission.awaits_namespace = documents.iter().any(|each| each.kind() == "Namespace");
+        let needs_dry_run = documents.len() > 1 || is_only_checked;
+        submission.prepare(self.plans.values_mut(), needs_dry_run, reporter).await?;
+        Ok(stages)
+    }
+
+    /// Applies the objects of `stage`, waits for the services and creates the Jobs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails, or with the exit code [`INTERRUPTED`].
+    pub async fn submit(
+        &mut self,
+        submission: &mut Submission<'_>,
+        documents: &[Document],
+        stage: &Stage,
+        interrupt: impl Future,
+        reporter: &dyn Reporter,
+    ) -> Result<(), RunError> {
+        let mut interrupt = pin!(interrupt);
+        let Submission { client, request, .. } = *submission;
+        submission.jobs.clear();
+        // An operator's own kinds pass through its webhooks.
+        let (late, early): (Vec<usize>, Vec<usize>) = stage.objects.iter().partition(|&&index| {
+            self.serves_webhooks && definitions::find(documents, &documents[index].object).is_some()
+        });
+        for index in early {
+            let applying = self.apply(submission, &documents[index], documents, reporter);
+            finish_creation(applying, interrupt.as_mut()).await?;
+        }
+        let job_pods = match self.services.list_names().next() {
+            Some(_) => list_job_pods(documents, &request.namespace),
+            None => Vec::new(),
+        };
+        let waiting =
+            self.services.wait_until_ready(client, stage.is_pre_install, &job_pods, reporter);
+        unless_interrupted(waiting, interrupt.as_mut()).await?;
+        for index in late {
+            let applying = self.apply(submission, &documents[index], documents, reporter);
+            finish_creation(applying, interrupt.as_mut()).await?;
+        }
+        let plans = stage.jobs.iter().filter_map(|index| self.plans.remove(index));
+        create_jobs(submission, plans, interrupt, reporter).await
+    }
+
+    /// Waits for the Pods that do work without a Job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of them fails or does not end in time.
+    pub async fn wait_for_bare_pods(
+        &self,
+        client: &ApiClient,
+        reporter: &dyn Reporter,
+    ) -> Result<(), Failure> {
+        bare_pods::wait(client, &self.bare_pods, reporter).await
+    }
+
+    async fn apply(
+        &mut self,
+        submission: &mut Submission<'_>,
+        document: &Document,
+        documents: &[Document],
+        reporter: &dyn Reporter,
+    ) -> Result<(), Failure> {
+        let Submission { client, request, .. } = *submission;
+        let mut object = document.object.clone();
+        let namespace = get_namespace(&document.object, &request.namespace);
+        if inputs::is_chunk(&object) {
+            return submission.create_input(namespace, &object).await;
+        }
+        let mut remark = String::new();
+        if request.is_ephemeral_server && document.kind() == "CronJob" && object["spec"].is_object()
+        {
+            object["spec"]["suspend"] = true.into();
+            remark = " and suspended: a temporary server runs no schedules".into();
+        } else if let ("CronJob", Some(name)) =
+            (document.kind(), object["metadata"]["name"].as_str())
+        {
+            remark = format!("; to run it now: {}", suggest(client, namespace, &["trigger", name]));
+        }
+        let (resource, outcome, stored) = if object["metadata"]["name"].is_string() {
+            let resources = &submission.resources;
+            let send =
+                || apply_one(client, resources, Some(namespace), object.clone(), "Strict", "");
+            submission.retry(send).await?
+        } else {
+            let resource = submission.resources.find_for_object(&object)?.clone();
+            (resource, ApplyOutcome::Created, submission.post(&object, "").await?)
+        };
+        let name = stored["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        let applied = SelectedObject { resource, namespace: namespace.to_owned(), name };
+        let verb = format!("{outcome:?}").to_lowercase();
+        reporter.inform(&format!("{} {verb}{remark}", applied.qualified_name()));
+        definitions::register(client, &mut submission.resources, &stored).await?;
+        if webhooks::is_configuration(&stored) && outcome == ApplyOutcome::Created {
+            self.services.add_webhook_configuration(applied, &stored);
+        } else if definitions::is_definition(&stored) && !request.is_ephemeral_server {
+            self.services.add_definition(applied.name);
+        } else if is_service(&stored) {
+            self.services.add(applied, stored, outcome == ApplyOutcome::Created);
+        } else if bare_pods::is_work(&stored, documents) {
+            self.bare_pods.push(applied);
+        }
+        Ok(())
+    }
+}
+
+/// An operator can be ready before it listens or has published its certificate.
+fn is_webhook_starting(failure: &Failure, elapsed: Duration) -> bool {
+    (webhooks::is_call_failure(failure) || webhooks::is_conversion_failure(failure))
+        && elapsed < WEBHOOK_STARTUP_TIMEOUT
+}
+
+/// Creates prepared Jobs with their inputs, until `interrupt` completes.
+///
+/// # Errors
+///
+/// Fails if a request fails, or with the exit code [`INTERRUPTED`].
+pub async fn create_jobs(
+    submission: &mut Submission<'_>,
+    plans: impl IntoIterator<Item = JobPlan>,
+    interrupt: impl Future,
+    reporter: &dyn Reporter,
+) -> Result<(), RunError> {
+    let mut interrupt = pin!(interrupt);
+    for mut plan in plans {
+        finish_creation(submission.create_inputs(&plan), interrupt.as_mut()).await?;
+        finish_creation(submission.create_job(&mut plan, reporter), interrupt.as_mut()).await?;
+    }
+    unless_interrupted(submission.set_owners(), interrupt).await
+}
+
+/// Runs `work` until `interrupt` completes.
+///
+/// # Errors
+///
+/// Returns the error of `work`, or one with the exit code [`INTERRUPTED`].
+pub async fn unless_interrupted<T>(
+    work: impl Future<Output = Result<T, impl Into<RunError>>>,
+    interrupt: impl Future,
+) -> Result<T, RunError> {
+    tokio::select! {
+        biased;
+        result = work => result.map_err(Into::into),
+        _ = interrupt => Err(RunError { message: "interrupted".into(), exit_code: INTERRUPTED }),
+    }
+}
+
+/// After an interrupt, the server may still create the object, and deleting it needs the response.
+async fn finish_creation(
+    creating: impl Future<Output = Result<(), Failure>>,
+    interrupt: Pin<&mut impl Future>,
+) -> Result<(), RunError> {
+    let mut creating = pin!(creating);
+    let result = unless_interrupted(&mut creating, interrupt).await;
+    if result.as_ref().is_err_and(|error| error.exit_code == INTERRUPTED) {
+        let _ = tokio::time::timeout(INTERRUPTED_CREATION_TIMEOUT, creating).await;
+    }
+    result
+}
