@@ -197,6 +197,22 @@ fn link_on_the_browser_command_line_is_useless_to_other_users() {
 }
 
 #[host_test]
+fn the_form_submits_a_command_with_the_checks_of_submit() {
+    let (_directory, server, k) = start_server();
+    let ui = Session::open(&server.data);
+    let form = json!({
+        "name": "a", "image": "busybox", "command": "echo {}", "inputs": "x\ny", "count": "",
+        "parallelism": "", "cpus": "", "memory": "", "gpus": "", "timeout": "",
+    });
+    ui.post("submit", json!({"form": form, "dryRun": true}), 200);
+    k.fails(&["get", "job/a"]);
+    ui.post("submit", json!({"form": form}), 200);
+    let command = k.jsonpath(&["job/a"], r"{.metadata.annotations.piecework\.dev/command-line}");
+    assert_eq!(command, "echo {}");
+    assert_eq!(k.jsonpath(&["configmaps"], "{..ownerReferences[0].name}"), "a");
+}
+
+#[host_test]
 fn submit_validates_everything_first() {
     let (_directory, server, k) = start_server();
     let ui = Session::open(&server.data);

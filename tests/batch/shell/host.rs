@@ -66,6 +66,14 @@ fn inherited_variables_are_not_recorded() {
 }
 
 #[host_test(Root)]
+fn rerun_takes_the_umask_of_its_caller() {
+    Shell::new(Account::Root).check(
+        "(umask 022; piecework run --name a --host --shell -- umask) | equals 0022
+        (umask 077; piecework rerun a) | equals 0077",
+    );
+}
+
+#[host_test(Root)]
 fn rerun_warns_about_another_program() {
     Shell::new(Account::Root).check(
         r#"

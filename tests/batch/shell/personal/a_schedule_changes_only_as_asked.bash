@@ -5,6 +5,12 @@ mkdir other
 piecework results "$(run=$(piecework trigger backup) && piecework wait "$run" >&2 && echo "$run")" |
   equals "$HOME/work"
 
+piecework update backup --timeout 4h --schedule '30 3 * * *'
+line=$(piecework why backup | sed -n 's/^to submit it again: //p')
+[[ $line = *"--schedule '30 3 * * *' --host --retries 1 --timeout 4h --on-failure cat "* ]]
+piecework get cronjob/backup -o yaml | grep 'activeDeadlineSeconds: 14400'
+(cd other && exits 0 bash -c "$line" && grep 'backup replaced' err && ! grep '^  [a-z]* --' err)
+
 exits 0 schedule --retries 2 --memory 1Gi -e B=2 --array 1-3
 grep -x '  drops --env A, --on-failure, --timeout' err
 grep -x '  changes --retries' err

@@ -9,10 +9,8 @@ replace 1
 grep 'as they are now' err
 piecework trigger backup
 exits 2 piecework trigger backup
-for command in cancel 'update --timeout 1h'; do
-    exits 2 piecework $command backup
-    grep 'write job/backup-run-1.*delete cronjob/backup' err
-done
+exits 2 piecework cancel backup
+grep 'write job/backup-run-1.*delete cronjob/backup' err
 piecework suspend backup
 for version in 2 3 4; do replace $version; done
 grep 'cronjob/backup replaced' err

@@ -47,11 +47,11 @@ export function QuickForm({ job, disabled, onChange }: QuickFormProps) {
         {/* A number field would pass a mistyped value on as an empty one. */}
         <TextField
           label="Count"
-          inputMode="numeric"
+
           {...bind("count")}
           disabled={disabled || !!job.inputs.trim()}
         />
-        <TextField label="Parallelism" inputMode="numeric" {...bind("parallelism")} />
+        <TextField label="Parallelism" {...bind("parallelism")} />
         <TextField label="CPUs" placeholder="Such as 0.5" {...bind("cpus")} />
         <TextField label="Memory" placeholder="Such as 8Gi" {...bind("memory")} />
         <TextField label="GPUs" placeholder="Such as 1" {...bind("gpus")} />

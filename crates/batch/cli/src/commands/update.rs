@@ -1,17 +1,22 @@
-//! The `update` command: changes the limits of a Job that has not finished.
+//! The `update` command: changes the limits of a schedule, or of a Job that has not finished.
 
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    command::spec::parse_timeout,
+    command::{
+        cpus::Cpus,
+        spec::{ExecutionSpec, parse_memory, parse_timeout},
+    },
     control::{
         find_job,
         steering::{JobUpdate, update_job},
     },
     history::HistoryClient,
-    scheduled_runs::{check_argument, require_job},
+    object::requests::get_cron_job,
+    scheduled_runs::{self, Named, check_argument},
+    submit::schedule,
 };
 
 use super::select::resolve_namespace;
@@ -20,13 +25,16 @@ use crate::{Context, options::Scope};
 /// Options for `update`.
 #[derive(Debug, Clone, Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true)))]
-#[command(after_help = "Later reruns keep the new values.
+#[command(
+    after_help = "Later reruns keep the new values. A schedule uses them from its next run on.
 
 Examples:
   piecework update sweep -j 4
-  piecework update sweep --timeout 12h")]
+  piecework update sweep --timeout 12h
+  piecework update backup --schedule '30 3 * * *'"
+)]
 pub struct UpdateOptions {
-    /// The Job, as `NAME` or `job/NAME`.
+    /// The Job, as `NAME` or `job/NAME`, or a schedule, as `NAME` or `cronjob/NAME`.
     #[arg(value_name = "JOB", value_parser = check_argument)]
     pub job: String,
     /// Items to run at once. If more are running, they finish first.
@@ -36,21 +44,56 @@ pub struct UpdateOptions {
     /// The time limit of each attempt, such as 30s or 2h. Running ones count from their start.
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, group = "change")]
     pub timeout: Option<Duration>,
+    /// For a schedule: its times, written as in a crontab. It keeps its time zone.
+    #[arg(long, value_name = "TIMES", group = "change")]
+    pub schedule: Option<String>,
+    /// For a schedule: the times to retry a failed item.
+    #[arg(long, value_name = "N", group = "change")]
+    pub retries: Option<u16>,
+    /// For a schedule: the CPUs of each item.
+    #[arg(long, value_name = "N|all", group = "change")]
+    pub cpus: Option<Cpus>,
+    /// For a schedule: the memory of each item.
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory, group = "change")]
+    pub memory: Option<String>,
     #[command(flatten)]
     pub scope: Scope,
 }
 
-/// Changes the newest run of a sweep.
+/// Changes a schedule, or the newest run of a sweep.
 ///
 /// # Errors
 ///
 /// Fails if the Job has finished or cannot honour an option, or if a request fails.
 pub async fn update(context: &Context, options: UpdateOptions) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
+    let UpdateOptions { parallelism, timeout, schedule: times, retries, cpus, memory, .. } =
+        options.clone();
+    let name = match scheduled_runs::resolve(&context.client, namespace, &options.job).await? {
+        Named::Schedule(name) => {
+            let cron_job = get_cron_job(&context.client, namespace, &name).await?;
+            let limits = ExecutionSpec {
+                parallelism,
+                timeout,
+                retries,
+                cpus,
+                memory,
+                ..ExecutionSpec::default()
+            };
+            schedule::update(&context.client, cron_job, times.as_deref(), limits).await?;
+            return context.terminal.write_result(&format!("cronjob/{name} updated\n"));
+        }
+        Named::Job(name) => name,
+    };
+    if times.is_some() || retries.is_some() || cpus.is_some() || memory.is_some() {
+        return Err(Failure::usage(format!(
+            "cannot update job/{name}: only -j and --timeout can change while it runs; pass the \
+             other options to `piecework rerun`"
+        )));
+    }
     let history = HistoryClient::discover_on_server(&context.client).await?;
-    let name = require_job(&context.client, namespace, &options.job).await?;
     let job = find_job(&context.client, namespace, &name).await?;
-    let changes = JobUpdate { parallelism: options.parallelism, timeout: options.timeout };
+    let changes = JobUpdate { parallelism, timeout };
     let result = update_job(&context.client, &job, history.as_ref(), changes).await?;
     context.terminal.write_result(&format!("{result}\n"))
 }

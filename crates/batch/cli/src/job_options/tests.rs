@@ -7,6 +7,7 @@ use piecework_jobs::{
     command::{
         build::build,
         caller::Caller,
+        line::format_job,
         preview::print_commands,
         rerun::{self, Template},
         sources::Grid,
@@ -149,10 +150,10 @@ fn the_braces_of_other_languages_stay_beside_similar_names() {
 #[test]
 fn placeholders_in_variables_are_filled_instead_of_appended() {
     for (line, input, expected) in [
-        ("--each s=1,2 -e SEED={s} -e A=1 -- e", "", "env SEED=1 e;env SEED=2 e;"),
+        ("--each s=1,2 -e SEED={s} -e A=1 -- e", "", "env SEED=1 A=1 e;env SEED=2 A=1 e;"),
         ("--array 7 -e A=$x/{}.o --shell -- e", "", "export A='$x/7.o'; e;"),
         ("--each-row f -e A={f/.} -e B={} -- e", "f,n\nd/a.b,1", "env A=a B='d/a.b 1' e;"),
-        (r#"--array 7 -e A={"o":{}} -e B={{}} -- e {}"#, "", "e 7;"),
+        (r#"--array 7 -e A={"o":{}} -e B={{}} -- e {}"#, "", r#"env A='{"o":{}}' B='{}' e 7;"#),
     ] {
         assert_eq!(list_commands(line, input), expected, "{line}");
     }
@@ -356,6 +357,34 @@ fn a_rerun_keeps_the_kind_of_gpu_that_was_chosen_for_it() {
     piecework_jobs::command::gpus::apply(&mut job, "amd.com/gpu", 2);
     let (_, next) = derive(&job, "", true).unwrap();
     assert_eq!(main_container(&next).resources, main_container(&job).resources);
+}
+
+#[test]
+fn the_printed_command_line_is_the_one_that_was_typed() {
+    for options in [
+        "--each x=1,2 --each-line f --array 3-5 --null --host --shared-dir --shell --parallelism 2 \
+         --batch 5 --cpus 0.5 --retries 1 --max-fails 2 --timeout 90m --grace-period 5s",
+        "--each-row f --no-header --keep-entrypoint --here --image i --replace=-x --cpus all \
+         --gpus amd.com/gpu=1 --memory 1Gi --max-memory 2Gi --env A=1 --env PATH --mount /:/m:ro",
+        "--image i --gang 2 --upload / --on-failure mail --start-deadline 1h --collect x",
+        "--host --interactive --tty --workdir w --cpus 0",
+    ] {
+        let job = try_build(&format!("--name a {options} -- b"), Some("1")).unwrap();
+        let expected = format!("cd /home && piecework run --name a -n lab {options} -- b");
+        assert_eq!(format_job(&job, &["-n".into(), "lab".into()]).unwrap(), expected);
+    }
+}
+
+#[test]
+fn the_printed_command_line_has_no_secrets_and_marks_what_is_missing() {
+    let job = build_job(
+        "--image i --each-line - -e API_TOKEN=x -e DB=pg://a:b@c --webhook https://h/x -- b {}",
+    );
+    assert_eq!(
+        format_job(&job, &[]).unwrap(),
+        "cd /home && piecework run --each-line <FILE> --image i --webhook <URL> --env API_TOKEN \
+         --env DB -- b '{}'"
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::{future::pending, pin::pin};
 
 use futures::{StreamExt, stream::once};
 use nix::sys::signal::SIGINT;
-use piecework_batch_api::items::INPUTS_LABEL;
+use piecework_batch_api::items::{INPUTS_ANNOTATION, INPUTS_LABEL, Inputs};
 use piecework_client::untyped::watcher::{Change, follow};
 use piecework_jobs::{limits::CLEANUP_TIMEOUT, submit::request::SubmitRequest};
 use piecework_manifests::error::RunError;
@@ -134,6 +134,33 @@ async fn waits_through_an_outage_right_after_the_job_is_created() {
     let (output, ()) = tokio::join!(run(&harness, path, pending()), controller);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.out.starts_with("first line of pi-1\n"), "{output:?}");
+}
+
+#[tokio::test]
+async fn jobs_with_the_same_inputs_all_own_them() {
+    let harness = TestServer::new().await;
+    let metadata = json!({"name": "lines-0", "labels": {INPUTS_LABEL: "lines"}});
+    let input = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
+    let (inputs, _) = Inputs::split("lines", ["a"]).unwrap();
+    for name in ["first", "second"] {
+        let annotations = json!({INPUTS_ANNOTATION: inputs.to_string()});
+        let pod = json!({"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]});
+        let job = json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {"name": name, "annotations": annotations},
+            "spec": {"completionMode": "Indexed", "completions": 1, "template": {"spec": pod}},
+        });
+        let path = harness.write_manifest("m.yaml", &format!("{job}\n---\n{input}"));
+        let mut request = build_request();
+        request.submit.detach = true;
+        let workload = load(path).await.unwrap();
+        let code = run_with_context(&harness.context, workload, request, futures::stream::empty());
+        assert_eq!(code.await, 0, "{}", harness.err.take());
+    }
+    let stored = harness.client.get("/api/v1/namespaces/default/configmaps/lines-0").await.unwrap();
+    let owners = &stored["metadata"]["ownerReferences"];
+    assert_eq!([&owners[0]["name"], &owners[1]["name"]], ["first", "second"]);
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use piecework_jobs::{
         spec::{CommandSpec, ExecutionSpec, parse_image, parse_name},
     },
     object::fields::encode,
-    submit::{capacity, gpus::GpuSource, plan::JobPlan},
+    submit::{gpus::GpuSource, plan::JobPlan},
 };
 use piecework_manifests::yaml;
 use serde::Deserialize;
@@ -56,7 +56,7 @@ async fn render_manifest(
 }
 
 impl QuickJob {
-    /// Builds the Job for the nodes of this server.
+    /// Builds the Job with the kind of GPU that this server has.
     pub(crate) async fn plan(&self, client: &ApiClient) -> Result<JobPlan, ApiError> {
         let mut plan = self.build()?;
         let gpus = plan.request_gpus(GpuSource::Server(client.clone()), false, client.reporter());
@@ -65,7 +65,6 @@ impl QuickJob {
             Failure::Usage(reason) => Failure::usage(format!("cannot use {reason}")),
             other => other,
         })?;
-        capacity::choose_parallelism(client, &mut plan.job).await?;
         Ok(plan)
     }
 

@@ -24,7 +24,7 @@ use piecework_client::untyped::Failure;
 use super::{
     arguments::{self, Translation},
     cpus, execution, files, gang, notice,
-    sources::{Grid, Source, format_flags},
+    sources::{Grid, Source, format_flags, list_arguments},
     spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path},
     validate::validate,
 };
@@ -144,7 +144,7 @@ pub fn build(
     if let Some(command) = &options.policies.on_failure {
         notice::apply(&mut job, command, caller)?;
     }
-    options.record(&mut job);
+    options.record(&mut job, &list_arguments(&options.sources));
     if let Some(directory) = &caller.directory {
         set_annotation(
             &mut job,

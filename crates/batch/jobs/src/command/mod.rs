@@ -11,6 +11,7 @@ pub mod gang;
 pub mod gpus;
 pub mod host;
 mod interpreters;
+pub mod line;
 pub mod notice;
 mod options;
 pub mod passed_variables;

@@ -2,6 +2,7 @@
 //!
 //! The annotation is a JSON object with the fields of [`CommandSpec`] that differ from their
 //! defaults. `rerun` merges its changes into them, and `--resume` compares them with its own.
+//! Its field `items` has the options that gave the items, which are only ever shown.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +14,11 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::Failure;
 use piecework_explain::text::{quote, shorten};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::{
     arguments::{has_placeholder_for, refuse_unfilled},
+    line::Argument,
     spec::CommandSpec,
 };
 use crate::object::{
@@ -26,6 +28,8 @@ use crate::object::{
 
 /// Longer options are not recorded, because a Job's annotations are limited to 256 KiB in total.
 const MAX_OPTIONS_BYTES: usize = 64 << 10;
+/// A longer list of values is not recorded, because the other options need the room.
+const MAX_ITEM_ARGUMENTS_BYTES: usize = 4 << 10;
 const MAX_COMMAND_LINE_BYTES: usize = 1000;
 
 /// Why a Job has no usable options. Callers put the message after one that names the Job.
@@ -58,7 +62,7 @@ impl CommandSpec {
     /// # Errors
     ///
     /// Fails if one has a placeholder.
-    pub(crate) fn record_set(job: &mut Job, set: Vec<String>) -> Result<(), Failure> {
+    pub fn record_set(job: &mut Job, set: Vec<String>) -> Result<(), Failure> {
         // As a whole value, `{}` is an empty JSON object.
         let has_placeholder =
             |text: &&String| has_placeholder_for(job, text.trim_end_matches("={}"));
@@ -66,14 +70,20 @@ impl CommandSpec {
             return Err(refuse_unfilled("--set", text));
         }
         if let Ok(options) = Self::from_job(job) {
-            Self { set, ..options }.record(job);
+            let items = read_item_arguments(job);
+            Self { set, ..options }.record(job, &items);
         }
         Ok(())
     }
 
-    /// Writes these options to `job`, together with the command line that lists show.
-    pub(super) fn record(&self, job: &mut Job) {
-        let text = Value::Object(self.list_non_default()).to_string();
+    /// Writes these options and those that gave its `items` to `job`, together with the command line
+    /// that lists show.
+    pub(super) fn record(&self, job: &mut Job, items: &[Argument]) {
+        let mut fields = self.list_non_default();
+        if !items.is_empty() && json!(items).to_string().len() <= MAX_ITEM_ARGUMENTS_BYTES {
+            fields.insert("items".into(), json!(items));
+        }
+        let text = Value::Object(fields).to_string();
         if text.len() <= MAX_OPTIONS_BYTES {
             set_annotation(job, OPTIONS_ANNOTATION, text);
         } else {
@@ -178,44 +188,6 @@ impl CommandSpec {
         self.no_collect &= changes.collect.is_empty() && self.upload.is_some();
     }
 
-    /// Names the options that `new` drops, changes and adds, on one line for each of these. The
-    /// values are left out, because they may be secrets.
-    pub fn describe_replacement(&self, new: &Self) -> Vec<String> {
-        let [old, new] = [self, new].map(Self::list_flags);
-        let mut groups = [("drops", Vec::new()), ("changes", Vec::new()), ("adds", Vec::new())];
-        for flag in BTreeSet::from_iter(old.keys().chain(new.keys())) {
-            let group = match (old.get(flag), new.get(flag)) {
-                (before, now) if before == now => continue,
-                (_, None) => 0,
-                (Some(_), _) => 1,
-                (None, _) => 2,
-            };
-            groups[group].1.push(flag.as_str());
-        }
-        let groups = groups.into_iter().filter(|(_, flags)| !flags.is_empty());
-        groups.map(|(verb, flags)| format!("{verb} {}", flags.join(", "))).collect()
-    }
-
-    /// Returns the value of each option that is given, by its flag. Each variable has an entry.
-    fn list_flags(&self) -> Map<String, Value> {
-        let mut fields = self.list_non_default();
-        fields.retain(|name, _| !["command", "isQueued", "env", "passedEnv"].contains(&&**name));
-        let to_flag = |name: String| {
-            let words =
-                name.chars().flat_map(|c| c.is_uppercase().then_some('-').into_iter().chain([c]));
-            format!("--{}", String::from_iter(words).to_lowercase())
-        };
-        let mut flags =
-            Map::from_iter(fields.into_iter().map(|(name, value)| (to_flag(name), value)));
-        for (name, value) in &self.execution.env {
-            flags.insert(format!("--env {name}"), value.as_str().into());
-        }
-        for name in &self.execution.passed_env {
-            flags.insert(format!("--env {name}"), Value::Null);
-        }
-        flags
-    }
-
     /// Names the options that differ from `other` and can change an item's result. The caller
     /// compares the command, the image and the uploaded files separately.
     pub fn list_differences(&self, other: &Self) -> Vec<String> {
@@ -238,6 +210,13 @@ impl CommandSpec {
         let variables = variables.map(|(name, _)| format!("--env {name}"));
         flags.chain(BTreeSet::from_iter(variables)).collect()
     }
+}
+
+/// Returns the options that gave the items of `job`, if they are recorded.
+pub(super) fn read_item_arguments(job: &Job) -> Vec<Argument> {
+    let text = find_annotation(job, OPTIONS_ANNOTATION).unwrap_or_default();
+    let mut options: Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
+    serde_json::from_value(options.remove("items").unwrap_or_default()).unwrap_or_default()
 }
 
 /// Returns the elements that are in only one of the two lists.

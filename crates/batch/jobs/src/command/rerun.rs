@@ -37,7 +37,9 @@ use super::{
     arguments::{describe_command, has_placeholder_for},
     build,
     cpus::{self, Cpus},
-    execution, files, gang, gpus, portability,
+    execution, files, gang, gpus,
+    options::read_item_arguments,
+    portability,
     sources::{Grid, Source},
     spec::CommandSpec,
     validate::validate,
@@ -207,9 +209,17 @@ impl Template<'_> {
             )));
         }
         let directory = find_annotation(self.newest, DIRECTORY_ANNOTATION).map(Into::into);
-        let caller = Caller { directory, ..caller.clone() };
         options.name = Some(name);
         options.sources = changes.sources.clone();
+        if let Some(current) = caller.directory.as_ref().filter(|_| caller.directory != directory) {
+            // The recorded paths start at the Job's directory.
+            for source in options.sources.iter_mut().filter(|source| !source.reads_stdin()) {
+                if let Source::Lines { file, .. } | Source::Rows { file, .. } = source {
+                    *file = current.join(&file).display().to_string();
+                }
+            }
+        }
+        let caller = Caller { directory, ..caller.clone() };
         let keeps_items = changes.sources.is_empty() && runs_items_separately(self.newest);
         if keeps_items && self.items.lines.is_empty() {
             options.sources = vec![Source::Array(self.items.indexes.clone())];
@@ -220,6 +230,7 @@ impl Template<'_> {
         let (inputs, mut job) = build::build(&options, grid.as_ref(), &caller, random)?;
         if keeps_items {
             execution::set_items(&mut job, &self.items.indexes)?;
+            options.record(&mut job, &read_item_arguments(self.newest));
         }
         if let Some(directory) = options.upload.as_ref().or(caller.directory.as_ref()) {
             files::mirror_output_directories(&mut job, directory);
@@ -297,7 +308,8 @@ pub(crate) fn apply_limits(job: &mut Job, changes: &CommandSpec, cpus: u32) -> R
             cpus::request_default(job);
         }
         execution::apply_default_batches(job, &options);
-        options.record(job);
+        let items = read_item_arguments(job);
+        options.record(job, &items);
     } else if changes.execution.cpus == Some(Cpus::All) {
         return Err(Failure::usage("--cpus all is only for commands; give a number"));
     }

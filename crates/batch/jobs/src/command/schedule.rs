@@ -24,7 +24,7 @@ use crate::object::{
 #[derive(Debug, Clone)]
 pub struct Schedule {
     /// In the syntax of Kubernetes.
-    times: String,
+    pub(crate) times: String,
     /// An IANA name.
     zone: String,
 }
@@ -112,7 +112,7 @@ pub fn list_next_runs(cron_job: &CronJob, now: Timestamp, count: usize) -> Vec<Z
     times.list_upcoming(now).take(count).map(|run| run.to_zoned(times.zone.clone())).collect()
 }
 
-fn find_local_zone() -> Option<String> {
+pub(super) fn find_local_zone() -> Option<String> {
     // This is the C library's default.
     if std::env::var_os("TZ").is_none() && !std::path::Path::new("/etc/localtime").exists() {
         return Some("UTC".into());

@@ -46,7 +46,7 @@ pub struct JobPlan {
     pub inputs: Vec<ConfigMap>,
     pub origin: JobOrigin,
     /// The JSON that the Job was read from, if any. It keeps the fields that the type lacks.
-    pub(crate) manifest: Value,
+    pub(super) manifest: Value,
     /// The options of this command line. For a rerun, these are only the changes.
     pub given: CommandSpec,
     /// The files to store for it.

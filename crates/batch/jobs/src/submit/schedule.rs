@@ -1,11 +1,13 @@
-//! Creates or replaces the CronJob of `--schedule`.
+//! Creates, replaces or updates the CronJob of `--schedule`.
 //!
 //! The CronJob owns the inputs of its runs, so they are deleted with it at the latest.
 
-use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::batch::v1::{CronJob, Job, JobTemplateSpec};
 use kube::{ResourceExt, core::PartialObjectMeta};
 use piecework_api::cron::annotations::DAYLIGHT_SAVING;
-use piecework_batch_api::{items::INPUTS_LABEL, sweep::DIRECTORY_ANNOTATION};
+use piecework_batch_api::{
+    items::INPUTS_LABEL, sweep::DIRECTORY_ANNOTATION, transfer::find_bucket,
+};
 use piecework_client::{
     path::{escape, namespace_path, object_path},
     untyped::{ApiClient, Failure, Reporter, append_query},
@@ -14,16 +16,18 @@ use piecework_explain::text::neutralize;
 use serde_json::json;
 
 use super::{
+    capacity,
     inputs::{CreatedInput, refers_to},
     request::SubmitRequest,
 };
 use crate::{
     command::{
-        schedule::{find_command_line, read_template},
-        spec::CommandSpec,
+        rerun::apply_limits,
+        schedule::{Schedule, find_command_line, read_template},
+        spec::{CommandSpec, ExecutionSpec},
     },
     object::{
-        access::{find_annotation, job_spec},
+        access::{find_annotation, job_spec, main_container, main_container_mut},
         authorship::find_other_user,
         fields::{MANAGED_BY_LABEL, MANAGER, encode},
         requests::{decode, get_cron_job, list_typed},
@@ -92,6 +96,43 @@ pub async fn store(
         client.merge_patch(&input.path, &json!({"metadata": metadata})).await?;
     }
     Ok(stored)
+}
+
+/// Changes the `times` or some limits of a scheduled command. Its variables, items and files stay.
+///
+/// # Errors
+///
+/// Fails if it comes from a manifest, if a change does not suit it, or if a request fails.
+pub async fn update(
+    client: &ApiClient,
+    mut cron_job: CronJob,
+    times: Option<&str>,
+    mut execution: ExecutionSpec,
+) -> Result<(), Failure> {
+    let name = cron_job.name_any();
+    let refuse = |reason: &str| Failure::usage(format!("cannot update cronjob/{name}: {reason}"));
+    let mut job = read_template(&cron_job);
+    let options = CommandSpec::from_job(&job)
+        .map_err(|error| refuse(&format!("{error}; change it with `piecework apply`")))?;
+    if find_bucket(&job).is_some() {
+        return Err(refuse("its limits are stored with its bucket's settings; submit it again"));
+    }
+    // Unlike a rerun, a schedule keeps this option.
+    execution.max_fails = options.execution.max_fails;
+    let changes = CommandSpec { execution, ..CommandSpec::default() };
+    let variables = main_container(&job).env.clone();
+    apply_limits(&mut job, &changes, 1)?;
+    if changes.execution.cpus.is_none() {
+        // The submission has dropped the thread counts that the user's variables override.
+        main_container_mut(&mut job).env = variables;
+    }
+    capacity::check(client, &mut job, true).await?;
+    cron_job.spec.job_template = JobTemplateSpec { metadata: Some(job.metadata), spec: job.spec };
+    if let Some(times) = times {
+        cron_job.spec.schedule = Schedule::parse(times)?.times;
+    }
+    let path = object_path::<CronJob>(&cron_job.namespace().unwrap_or_default(), &name);
+    client.put(&path, &encode(&cron_job)?).await.map(drop)
 }
 
 /// Says how the options of a scheduled command differ from those that it replaces.

@@ -309,6 +309,9 @@ impl<'a> Submission<'a> {
         is_dry_run: bool,
     ) -> Result<Option<Job>, Failure> {
         let reporter = self.client.reporter();
+        if plan.origin == JobOrigin::Options {
+            capacity::choose_parallelism(self.client, &mut plan.job).await?;
+        }
         self.prepare([&mut plan], is_dry_run, reporter).await?;
         if is_dry_run {
             return Ok(None);

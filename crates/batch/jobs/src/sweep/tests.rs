@@ -77,9 +77,10 @@ impl Server {
 
     /// Adds a rerun whose first `succeeded` completions succeed.
     async fn rerun(&self, selection: ItemSelection, succeeded: u32) -> Option<Job> {
-        let spec = RerunSpec { job: "a".into(), selection, changes: Default::default() };
+        let spec = RerunSpec { selection, changes: Default::default() };
         let sweep = self.find().await;
-        let mut manifest = plan(&sweep, &spec, &[], &Default::default()).await.unwrap()?.manifest;
+        let mut manifest =
+            plan(&sweep, &spec, &[], &Default::default()).await.unwrap()?.encode().unwrap();
         manifest["metadata"]["uid"] = format!("uid-{}", self.jobs.lock().len()).into();
         let completed = ItemIndexes::from_count(succeeded).to_string();
         let is_complete = manifest["spec"]["completions"] == succeeded;

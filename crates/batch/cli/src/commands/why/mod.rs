@@ -9,6 +9,7 @@ use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
 use piecework_explain::{JobSnapshot, JobState, explain, text::neutralize};
 use piecework_jobs::{
+    command::line,
     history::{HistoryClient, parse_job},
     limits::WHY_MAX_EXAMPLES,
     scheduled_runs::{self, Named, check_argument},
@@ -58,7 +59,10 @@ pub async fn why(context: &Context, options: WhyOptions) -> Result<(), Failure> 
     let workload = options.workload.as_deref().unwrap_or_default();
     let named = scheduled_runs::resolve(&context.client, namespace, workload).await?;
     let (text, object) = match &named {
-        Named::Job(name) => render_job(&read_job(context, namespace, name, &arguments).await?),
+        Named::Job(name) => {
+            let snapshot = read_job(context, namespace, name, &arguments).await?;
+            add_command_line(render_job(&snapshot), line::format_job(&snapshot.job, &arguments))
+        }
         Named::Schedule(name) => render_cron_job(context, namespace, name, &arguments).await?,
     };
     match options.output {
@@ -156,7 +160,20 @@ async fn render_cron_job(
     if let Some(job) = &job {
         object["job"] = render_job(job).1;
     }
-    Ok((explanation.to_string(), object))
+    let line = line::format_schedule(&snapshot.cron_job, arguments);
+    Ok(add_command_line((explanation.to_string(), object), line))
+}
+
+/// Adds the line that would submit a Job or schedule again to its explanation.
+fn add_command_line(
+    (mut text, mut object): (String, Value),
+    line: Option<String>,
+) -> (String, Value) {
+    if let Some(line) = line {
+        text += &format!("to submit it again: {line}\n");
+        object["submitCommand"] = line.into();
+    }
+    (text, object)
 }
 
 /// Reads the sweep that a name or UID means. `arguments`, which come from

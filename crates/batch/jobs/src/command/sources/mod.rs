@@ -17,6 +17,7 @@ use piecework_batch_api::items::{ItemIndexes, Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
 
 use self::parse::{InputError, parse_list, parse_table};
+use super::line::Argument;
 use crate::limits::MAX_INPUT_BYTES;
 
 /// The quotes and the comma around a value in an input line.
@@ -44,6 +45,15 @@ pub enum Source {
 }
 
 impl Source {
+    fn flag(&self) -> &'static str {
+        match self {
+            Self::Array(_) => "--array",
+            Self::Values { .. } => "--each",
+            Self::Lines { .. } => "--each-line",
+            Self::Rows { .. } => "--each-row",
+        }
+    }
+
     /// Returns the file that lists the items, if there is one. `-` is standard input.
     pub(crate) fn find_file(&self) -> Option<&str> {
         match self {
@@ -58,15 +68,32 @@ impl Source {
     }
 }
 
+/// Returns the options that gave `sources`.
+pub(super) fn list_arguments(sources: &[Source]) -> Vec<Argument> {
+    let mut arguments = Vec::new();
+    let mut switches = BTreeSet::new();
+    for source in sources {
+        let value = match source {
+            Source::Array(indexes) => indexes.to_string(),
+            Source::Values { name, values } => format!("{name}={}", values.join(",")),
+            Source::Lines { file, is_null_separated } => {
+                switches.extend(is_null_separated.then_some("--null"));
+                file.clone()
+            }
+            Source::Rows { file, has_header } => {
+                switches.extend(has_header.map(|has| if has { "--header" } else { "--no-header" }));
+                file.clone()
+            }
+        };
+        arguments.push((source.flag().to_owned(), Some(value)));
+    }
+    arguments.extend(switches.into_iter().map(|flag| (flag.to_owned(), None)));
+    arguments
+}
+
 /// Names the options that gave `sources`, such as `--array and --each-row`.
 pub(super) fn format_flags(sources: &[Source]) -> String {
-    let flags = sources.iter().map(|source| match source {
-        Source::Array(_) => "--array",
-        Source::Values { .. } => "--each",
-        Source::Lines { .. } => "--each-line",
-        Source::Rows { .. } => "--each-row",
-    });
-    Vec::from_iter(BTreeSet::from_iter(flags)).join(" and ")
+    Vec::from_iter(BTreeSet::from_iter(sources.iter().map(Source::flag))).join(" and ")
 }
 
 /// The narrowest class that holds all values of a column. It decides where they may stand in code.
