@@ -127,6 +127,7 @@ impl CommandTemplate {
                 named_files::list_paths(&arguments, &find),
                 &directory,
                 plan.files.is_some(),
+                &find,
             );
         }
         let mut arguments: Vec<_> =

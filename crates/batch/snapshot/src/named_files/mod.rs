@@ -1,20 +1,23 @@
 //! Records the files that an item names, before and after it runs (ADR 0073).
 //!
-//! The runner does this, because only it knows when an item starts and ends. `--resume` compares
-//! the records with the files to tell the user's changes from those of the work.
+//! The runner does this, because only it knows when an item starts and ends. Clients compare
+//! the records with each other and with the files, to tell the user's changes from the work's own.
 
+mod mentions;
+mod watcher;
 mod words;
 
 use std::{
-    collections::BTreeMap,
     ffi::OsString,
     fs,
     os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Path, PathBuf},
 };
 
+pub use mentions::SearchPath;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use rustix::fs::FileType;
+pub use watcher::FileWatcher;
 pub use words::{NamedPaths, Role, list_paths};
 
 use crate::Stamp;
@@ -31,7 +34,28 @@ pub const MAX_RECORD_BYTES: usize = 128 << 10;
 pub const OVERFLOW: &str = "too many";
 /// What is in these changes by itself.
 const VOLATILE_DIRECTORIES: [&str; 3] = ["/dev", "/proc", "/sys"];
+/// An update of the system's programs is not taken for a change of the work.
+pub const PROGRAM_DIRECTORIES: [&str; 4] = ["/bin", "/sbin", "/usr/bin", "/usr/sbin"];
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+
+/// What the extension of a file says about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileKind {
+    Code,
+    Settings,
+    Data,
+}
+
+impl FileKind {
+    /// Judges by the extension alone.
+    pub fn from_path(path: &Path) -> Self {
+        match path.extension().and_then(|extension| extension.to_str()).unwrap_or_default() {
+            "sh" | "bash" | "py" | "R" | "jl" | "pl" | "pm" | "rb" | "js" | "ts" => Self::Code,
+            "yaml" | "yml" | "toml" | "ini" | "cfg" | "conf" | "env" => Self::Settings,
+            _ => Self::Data,
+        }
+    }
+}
 
 /// What a path leads to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,10 +71,9 @@ pub enum FileState {
 pub struct FileVersion {
     pub size: u64,
     mtime: i64,
-    ctime: i64,
-    /// Differs after a copy or on another node, so it only decides whether a file is read again.
+    pub ctime: i64,
     inode: u64,
-    /// The CRC-32 of a small file that could be read.
+    /// The CRC-32 of a small file that could be read, unless it may be a secret.
     checksum: Option<u32>,
 }
 
@@ -85,6 +108,22 @@ impl FileState {
         }
     }
 
+    /// Returns whether both have the same contents, as far as that is known. Without checksums, it
+    /// must be the same file with the same size and time.
+    pub fn matches(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::File(a), Self::File(b)) if a.checksum.and(b.checksum).is_none() => {
+                (a.size, a.mtime, a.inode) == (b.size, b.mtime, b.inode)
+            }
+            _ => self.fingerprint() == other.fingerprint(),
+        }
+    }
+
+    /// Returns the inode of a regular file.
+    pub fn inode(self) -> Option<u64> {
+        if let Self::File(version) = self { Some(version.inode) } else { None }
+    }
+
     fn encode(self) -> String {
         match self {
             Self::Missing => "-".into(),
@@ -112,7 +151,7 @@ impl FileState {
     }
 }
 
-/// One line of an item's record: `ROLE BEFORE AFTER PATH`.
+/// One line of an item's record: `ROLE BEFORE AFTER PATH`. Marks can follow the role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Observation {
     /// Absolute, as the item sees it.
@@ -120,12 +159,16 @@ pub struct Observation {
     pub role: Role,
     pub before: FileState,
     pub after: FileState,
+    /// Whether only another file names it, and not the command. The mark is `~`.
+    pub is_mentioned: bool,
+    /// Whether something was appended, and the earlier contents stayed. The mark is `+`.
+    pub has_grown: bool,
 }
 
 impl Observation {
     /// Returns whether the file changed while the item ran.
     pub fn has_changed(&self) -> bool {
-        self.before.fingerprint() != self.after.fingerprint()
+        !self.before.matches(self.after)
     }
 
     /// Parses a line of a record.
@@ -135,13 +178,16 @@ impl Observation {
         };
         Some(Self {
             path: OsString::from_vec(percent_decode_str(path).collect()).into(),
-            role: match role {
+            role: match role.trim_end_matches(['~', '+']) {
+                "*" => Role::Code,
                 ">>" => Role::Append,
                 ">" => Role::Write,
                 _ => Role::Unknown,
             },
             before: FileState::decode(before)?,
             after: FileState::decode(if after == "=" { before } else { after })?,
+            is_mentioned: role.contains('~'),
+            has_grown: role.contains('+'),
         })
     }
 
@@ -149,63 +195,21 @@ impl Observation {
         let role = match self.role {
             Role::Append => ">>",
             Role::Write => ">",
+            Role::Code => "*",
             Role::Unknown => "<",
         };
+        let mention = if self.is_mentioned { "~" } else { "" };
+        let growth = if self.has_grown { "+" } else { "" };
         let after = if self.after == self.before { "=".into() } else { self.after.encode() };
         let path = percent_encode(self.path.as_os_str().as_bytes(), ESCAPED);
-        format!("{role} {} {after} {path}\n", self.before.encode())
+        format!("{role}{mention}{growth} {} {after} {path}\n", self.before.encode())
     }
 }
 
 /// Returns whether the state of an absolute path can say anything about a result.
 pub fn is_stable(path: &Path) -> bool {
-    path.starts_with("/dev/shm") || !VOLATILE_DIRECTORIES.iter().any(|top| path.starts_with(top))
-}
-
-/// Observes the files of one item at a time. The methods block.
-pub struct FileWatcher {
-    directories: Vec<PathBuf>,
-    /// Those of the running item, or else of the last one, which spares reading a script again.
-    files: BTreeMap<PathBuf, Observation>,
-}
-
-impl FileWatcher {
-    /// Watches what is beneath `directories`.
-    pub fn new(directories: Vec<PathBuf>) -> Self {
-        Self { directories, files: BTreeMap::new() }
-    }
-
-    /// Examines `paths` before an item starts in `directory`. If that `is_copy` of an upload, only
-    /// paths that lead out of it count, because the upload is compared as a whole.
-    pub fn start(&mut self, paths: NamedPaths, directory: &Path, is_copy: bool) {
-        let last = std::mem::take(&mut self.files);
-        for (path, role) in paths {
-            let mut path = directory.join(path);
-            if is_copy {
-                path = path.canonicalize().unwrap_or(path);
-            }
-            let is_watched = self.directories.iter().any(|top| path.starts_with(top));
-            if is_watched && is_stable(&path) && !(is_copy && path.starts_with(directory)) {
-                let known = last.get(&path).map_or(FileState::Missing, |last| last.after);
-                let before = FileState::read(&path, known);
-                let observation = Observation { path: path.clone(), role, before, after: before };
-                let file = self.files.entry(path).or_insert(observation);
-                file.role = file.role.max(role);
-            }
-        }
-    }
-
-    /// Returns the record of the item that has just ended. It omits words that were never a file.
-    pub fn finish(&mut self) -> String {
-        let mut record = String::new();
-        for file in self.files.values_mut() {
-            file.after = FileState::read(&file.path, file.before);
-            if (file.before, file.after) != (FileState::Missing, FileState::Missing) {
-                record += &file.encode();
-            }
-        }
-        if record.len() > MAX_RECORD_BYTES { OVERFLOW.into() } else { record }
-    }
+    let mut excluded = VOLATILE_DIRECTORIES.iter().chain(&PROGRAM_DIRECTORIES);
+    path.starts_with("/dev/shm") || !excluded.any(|top| path.starts_with(top))
 }
 
 #[cfg(test)]
@@ -246,28 +250,10 @@ mod tests {
     }
 
     #[test]
-    fn records_what_an_item_has_read_written_and_deleted() {
-        let directory = tempfile::tempdir().unwrap();
-        let root = directory.path();
-        for name in ["read\n%", "deleted"] {
-            fs::write(root.join(name), "a").unwrap();
-        }
-        let mut watcher = FileWatcher::new(vec![root.into()]);
-        let names = ["read\n%", "deleted", "written", "word", "/etc/passwd"];
-        let mut paths = NamedPaths::from(names.map(|name| (name.into(), Role::Unknown)));
-        paths.insert("written".into(), Role::Append);
-        watcher.start(paths, root, false);
-        fs::rename(root.join("deleted"), root.join("written")).unwrap();
-        let record = watcher.finish();
-        let summarize = |line| {
-            let found = Observation::decode(line).unwrap();
-            (found.path.clone(), found.role, found.before.size(), found.after.size())
-        };
-        let expected = [
-            (root.join("deleted"), Role::Unknown, Some(1), None),
-            (root.join("read\n%"), Role::Unknown, Some(1), Some(1)),
-            (root.join("written"), Role::Append, None, Some(1)),
-        ];
-        assert_eq!(Vec::from_iter(record.lines().map(summarize)), expected);
+    fn another_large_file_with_the_same_size_and_time_is_a_change() {
+        let [old, new] = ["9:1:1:1:", "9:1:1:2:"].map(|text| FileState::decode(text).unwrap());
+        assert!(!old.matches(new) && old.matches(old));
+        let [old, new] = ["9:1:1:1:7", "9:2:2:2:7"].map(|text| FileState::decode(text).unwrap());
+        assert!(old.matches(new));
     }
 }

@@ -16,6 +16,8 @@ const MAX_PATH_BYTES: usize = 4096;
 const SEPARATORS: &[u8] = b" \t\n;&|<>()`";
 /// These surround the paths within a word, as in `--in=a.csv,b.csv`, `@args` or a Python list.
 const PUNCTUATION: &[u8] = b"=,:@[]{}";
+/// Like Python, these run the file that follows them and their flags.
+const INTERPRETERS: [&[u8]; 7] = [b"sh", b"bash", b"zsh", b"Rscript", b"julia", b"perl", b"ruby"];
 /// Holds an item's value. With several values, `_1`, `_2` and so on follow.
 const INPUT_VARIABLE: &str = "PIECEWORK_INPUT";
 
@@ -24,10 +26,19 @@ const INPUT_VARIABLE: &str = "PIECEWORK_INPUT";
 pub enum Role {
     #[default]
     Unknown,
+    /// A program, a script or a module that runs.
+    Code,
     /// The target of `>`.
     Write,
     /// The target of `>>` or `tee -a`.
     Append,
+}
+
+impl Role {
+    /// Returns whether output is redirected to the path.
+    pub fn is_redirection(self) -> bool {
+        self >= Self::Write
+    }
 }
 
 /// The paths that a command may name.
@@ -44,8 +55,23 @@ pub fn list_paths<'a>(
     arguments.iter().for_each(|argument| search.add_word(argument, 0));
     let numbered = (1..).map_while(|number| find_variable(&format!("{INPUT_VARIABLE}_{number}")));
     for value in numbered.chain(find_variable(INPUT_VARIABLE)) {
+        // Its place in the command has given it any other role.
+        search.state.has_program = true;
+        search.state.role = Role::Unknown;
         search.add_word(value, MAX_NESTING);
     }
+    search.paths
+}
+
+/// Searches the lines of a shell script. Its variables may differ for each item, and are left out.
+pub(super) fn list_script_paths<'a>(
+    lines: impl Iterator<Item = &'a str>,
+    home: &[u8],
+) -> NamedPaths {
+    let find_variable = &|name: &str| (name == "HOME").then_some(home);
+    let mut search =
+        Search { find_variable, paths: NamedPaths::new(), state: ShellState::default() };
+    lines.for_each(|line| search.add_script(line.as_bytes(), 1));
     search.paths
 }
 
@@ -58,6 +84,8 @@ struct Search<'a, 'b> {
 /// What the earlier words mean for the next one.
 #[derive(Default)]
 struct ShellState {
+    /// Whether the first word of the current command has been seen.
+    has_program: bool,
     previous: Vec<u8>,
     role: Role,
     /// Where the last `cd` leads without the earlier ones, which a subshell undoes, and with them.
@@ -66,16 +94,19 @@ struct ShellState {
 
 impl Search<'_, '_> {
     fn add_word(&mut self, word: &[u8], depth: usize) {
-        let role = std::mem::take(&mut self.state.role);
+        let role = match self.state.role {
+            Role::Unknown if !self.state.has_program && word.contains(&b'/') => Role::Code,
+            role => role,
+        };
         let is_new = self.add_path(word, role);
         if let Some(end) = word.iter().position(|byte| *byte == b'=') {
             self.add_path(&word[end + 1..], Role::Unknown);
         }
-        if self.state.previous == b"-m" {
-            // Python runs one of these files for `-m a.b`.
+        if matches!(&self.state.previous[..], b"-m" | b"import" | b"from") {
+            // Python runs one of these files for the module `a.b`.
             let module = word.split(|byte| *byte == b'.').collect::<Vec<_>>().join(&b'/');
-            for suffix in [&b".py"[..], b"/__main__.py"] {
-                self.add_path(&[&module, suffix].concat(), Role::Unknown);
+            for suffix in [&b".py"[..], b"/__init__.py", b"/__main__.py"] {
+                self.add_path(&[&module, suffix].concat(), Role::Code);
             }
         }
         self.state.advance(word);
@@ -112,6 +143,7 @@ impl Search<'_, '_> {
     fn add_script(&mut self, mut rest: &[u8], depth: usize) {
         let mut word = Vec::new();
         let mut quote = None;
+        self.state.start_command();
         while let Some(&byte) = rest.split_off_first() {
             match (byte, quote) {
                 (b'\'' | b'"', None) => quote = Some(byte),
@@ -130,9 +162,12 @@ impl Search<'_, '_> {
                     if !word.is_empty() {
                         self.add_word(&std::mem::take(&mut word), depth);
                     }
-                    if byte == b'>' {
-                        let is_first = self.state.role == Role::Unknown;
-                        self.state.role = if is_first { Role::Write } else { Role::Append };
+                    match byte {
+                        b'>' if self.state.role.is_redirection() => self.state.role = Role::Append,
+                        b'>' => self.state.role = Role::Write,
+                        b';' | b'|' | b'\n' => self.state.start_command(),
+                        b'&' if !self.state.role.is_redirection() => self.state.start_command(),
+                        _ => {}
                     }
                 }
                 _ => word.push(byte),
@@ -143,8 +178,23 @@ impl Search<'_, '_> {
 }
 
 impl ShellState {
+    fn start_command(&mut self) {
+        self.has_program = false;
+        if !self.role.is_redirection() {
+            self.role = Role::Unknown;
+        }
+    }
+
     fn advance(&mut self, word: &[u8]) {
+        let program = word.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+        let is_first = !std::mem::replace(&mut self.has_program, true);
+        let role = std::mem::take(&mut self.role);
         match (&self.previous[..], word) {
+            (_, b"." | b"source" | b"node") if is_first => self.role = Role::Code,
+            (_, [b'-', ..]) if role == Role::Code => self.role = role,
+            _ if INTERPRETERS.contains(&program) || program.starts_with(b"python") => {
+                self.role = Role::Code
+            }
             (b"tee", b"-a" | b"--append") => self.role = Role::Append,
             (b"cd", _) => {
                 let target = PathBuf::from(OsStr::from_bytes(word));
@@ -176,7 +226,7 @@ fn take_variable<'a>(text: &mut &'a [u8]) -> Option<(&'a str, &'a [u8])> {
 mod tests {
     use super::*;
 
-    /// Marks the targets of redirections with `>` or `>>`.
+    /// Marks the targets of redirections with `>` or `>>`, and code with `*`.
     fn list(arguments: &[&str]) -> Vec<String> {
         let find = |name: &str| match name {
             "HOME" => Some(&b"/home/a"[..]),
@@ -187,7 +237,7 @@ mod tests {
         };
         let arguments = Vec::from_iter(arguments.iter().map(|word| word.as_bytes().to_vec()));
         let format = |(path, role): (PathBuf, Role)| {
-            format!("{}{}", ">".repeat(role as usize), path.display())
+            format!("{}{}", ["", "*", ">", ">>"][role as usize], path.display())
         };
         list_paths(&arguments, &find).into_iter().map(format).collect()
     }
@@ -198,15 +248,22 @@ mod tests {
             (&["cat", "a b.txt"][..], "a b.txt"),
             (&["fit", "--config=c.toml"], "c.toml"),
             (&["true"], "value.csv"),
-            (&["python3", "-m", "model.fit"], "model/fit.py"),
-            (&["sh", "-c", "python3 -m model"], "model/__main__.py"),
+            (&["python3", "-m", "model.fit"], "*model/fit.py"),
+            (&["sh", "-c", "python3 -m model"], "*model/__main__.py"),
             (&["sh", "-c", "cat<in|sort"], "in"),
             (&["sh", "-c", r#"cat "${DATA}"/'a b' c\ d"#], "/my data/a b"),
             (&["sh", "-c", r"cat c\ d"], "c d"),
-            (&["sh", "-c", "sh ~/s.sh"], "/home/a/s.sh"),
+            (&["sh", "-c", "sh ~/s.sh"], "*/home/a/s.sh"),
             (&["sh", "-c", "echo '$DATA'"], "$DATA"),
             (&["sh", "-c", r#"echo "$(cat nested)""#], "nested"),
-            (&["sh", "-c", "fit"], "fit.py"),
+            (&["sh", "-c", "fit"], "*fit.py"),
+            (&["./fit", "./a"], "*./fit"),
+            (&["./fit", "./a"], "./a"),
+            (&["sed", "-i", "s/a/b/;", "in/a"], "in/a"),
+            (&["/opt/python3.13", "-u", "fit.py"], "*fit.py"),
+            (&["python3", "-m", "black", "a.py"], "a.py"),
+            (&["python3", "-c", "import model"], "*model.py"),
+            (&["sh", "-c", "true && . ./lib"], "*./lib"),
             (&["sh", "-c", "echo a 2>> log; cat b"], ">>log"),
             (&["sh", "-c", "echo a >log; cat b"], ">log"),
             (&["sh", "-c", "echo a | tee -a log"], ">>log"),
