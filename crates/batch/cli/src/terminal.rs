@@ -34,6 +34,8 @@ pub struct Terminal {
     pub interactive: bool,
     /// Set if stdout was a terminal at startup. This cannot be detected after a hangup.
     pub stdout_is_terminal: bool,
+    /// Set if stdout is a file that does not also get stderr, and so holds a result and not a log.
+    pub stdout_is_own_file: bool,
     /// Set if routine messages and progress are dropped.
     pub is_quiet: bool,
 }
@@ -42,6 +44,7 @@ impl Terminal {
     /// Uses the standard streams of this process.
     pub fn standard() -> Self {
         let size = console::Term::stdout().size_checked();
+        let [out, err] = [1, 2].map(|fd| std::fs::read_link(format!("/proc/self/fd/{fd}")).ok());
         let width = size.map(|(_, columns)| columns.into());
         Self {
             printed_warnings: PRINTED_WARNINGS.clone(),
@@ -51,6 +54,7 @@ impl Terminal {
             err: Arc::new(Mutex::new(io::stderr())),
             interactive: io::stderr().is_terminal(),
             stdout_is_terminal: io::stdout().is_terminal(),
+            stdout_is_own_file: out.as_ref().is_some_and(|path| path.is_file()) && out != err,
             is_quiet: false,
         }
     }
@@ -65,6 +69,7 @@ impl Terminal {
             layout: Layout::default(),
             interactive: false,
             stdout_is_terminal: false,
+            stdout_is_own_file: false,
             is_quiet: false,
         }
     }

@@ -178,6 +178,7 @@ impl JobFollower {
                 request.output.prefix,
                 request.output.to_order(),
                 [context.terminal.stdout_is_terminal, context.terminal.interactive],
+                context.terminal.stdout_is_own_file,
             ),
             request: request.clone(),
             is_interactive: context.terminal.interactive,
@@ -626,7 +627,7 @@ impl JobFollower {
             progress.print_note(&format_error(format!("the output is incomplete; try `{reader}`")));
             return FAILED;
         }
-        if self.output.has_repeated_stdout() && !self.request.output.line_buffer {
+        if self.output.has_repeated_stdout() {
             let problem =
                 format!("stdout has several attempts; `{reader}` prints the successful one");
             progress.print_note(&format_error(problem));

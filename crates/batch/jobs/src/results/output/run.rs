@@ -28,7 +28,7 @@ use crate::{
     command::gang::uses_gang,
     limits::LOG_QUEUE_CHUNKS,
     object::{
-        access::job_spec,
+        access::{job_spec, pod_spec},
         fields::{has_retries, has_terminal, is_plain_command, is_single_command},
         status::is_parallel,
     },
@@ -48,16 +48,19 @@ pub struct RunOutput {
 
 impl RunOutput {
     /// Starts to read. Without `prefix`, only manifests that run several Pods get line prefixes.
-    /// `is_terminal` describes stdout and stderr.
+    /// `is_terminal` describes stdout and stderr, and `is_own_file` is set if only stdout is a file.
     pub fn start(
         client: &ApiClient,
         jobs: &[CreatedJob],
         prefix: bool,
         order: OutputOrder,
         is_terminal: [bool; 2],
+        is_own_file: bool,
     ) -> Self {
         let only = jobs.first().filter(|_| jobs.len() == 1);
-        let order = only.map_or(OutputOrder::Live, |one| resolve_order(order, one, is_terminal[0]));
+        let order = only.map_or(OutputOrder::Live, |one| {
+            resolve_order(order, one, is_terminal[0], is_own_file)
+        });
         let is_single =
             only.is_some_and(|one| is_single_command(&one.job) && one.earlier.is_empty());
         let is_unbuffered = is_single && order == OutputOrder::Live && !prefix;
@@ -119,24 +122,30 @@ impl RunOutput {
     }
 }
 
-/// Returns the order in which the only Job of a run is printed. A manifest is always live, and so is
-/// a gang, because whether a member's output is final is known only when the Job ends.
+/// Returns the order in which the only Job of a run is printed. A gang is always live, because
+/// whether a member's output is final is known only when the Job ends. So is a manifest, whose
+/// output is a log, unless a file is to get the result of its only container.
 fn resolve_order(
     order: OutputOrder,
     created: &CreatedJob,
     stdout_is_terminal: bool,
+    is_own_file: bool,
 ) -> OutputOrder {
     let job = &created.job;
-    // A single item is live, unless its retries would end up in a file or pipe.
-    let is_live = is_single_command(job)
-        && created.earlier.is_empty()
-        && (stdout_is_terminal || !has_retries(job));
+    // A file or pipe must not get the output of an attempt that is then repeated.
+    let must_wait = !stdout_is_terminal && has_retries(job);
+    let is_live =
+        order == OutputOrder::Live || (is_single_command(job) && created.earlier.is_empty());
+    let has_one_result =
+        !is_command(&job.metadata) && !is_parallel(job) && pod_spec(job).containers.len() == 1;
     match order {
+        _ if has_one_result && is_own_file && must_wait => OutputOrder::Finished,
         _ if !is_plain_command(job) || uses_gang(job) => OutputOrder::Live,
-        OutputOrder::Finished if is_live => OutputOrder::Live,
+        OutputOrder::Input => order,
+        _ if is_live && !must_wait => OutputOrder::Live,
         // With `-j1`, a short output must not overtake a long one that is still being read.
-        OutputOrder::Finished if job_spec(job).parallelism == Some(1) => OutputOrder::Input,
-        order => order,
+        _ if job_spec(job).parallelism == Some(1) => OutputOrder::Input,
+        _ => OutputOrder::Finished,
     }
 }
 
@@ -169,8 +178,9 @@ impl RunSink {
     fn format_prefix(&self, attempt: &Attempt, parameters: &Parameters) -> String {
         let Attempt { pod, pod_uid, container, .. } = attempt;
         // The lines of a manifest's retry must be told from those of the Pod before it.
-        let is_retry =
-            !self.is_command && self.first_pod.get_or_init(|| pod_uid.clone()) != pod_uid;
+        let is_retry = !self.is_command
+            && !self.is_whole
+            && self.first_pod.get_or_init(|| pod_uid.clone()) != pod_uid;
         if !self.has_prefix && !is_retry {
             return String::new();
         }

@@ -16,6 +16,7 @@ use std::{
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use piecework_batch_api::{
+    attempts::is_command,
     history::{Attempt, AttemptEntry, ContainerRole, OutputState},
     items::{ItemChanges, ItemIndexes, ItemOutcome, ItemRow, Parameters, Position},
 };
@@ -432,7 +433,14 @@ impl OutputReader {
         needs_stdout: bool,
     ) -> Result<Option<Gap>, Failure> {
         let has_stderr = Arc::new(AtomicBool::new(false));
-        if needs_stdout {
+        if !needs_stdout && !is_command(&source.job.metadata) {
+            // A container's stdout is a log too, which tells why it had to run again.
+            let log = output.map(|chunk| match chunk {
+                Chunk::Data(_, bytes) => Chunk::Data(Stream::Stderr, bytes),
+                gap => gap,
+            });
+            return write(&*self.sink, source, shown, log.boxed()).await;
+        } else if needs_stdout {
             let stdout = select_stream(output, Stream::Stdout, has_stderr.clone());
             let gap = write(&*self.sink, source, shown, stdout).await?;
             if gap.is_some() || !has_stderr.load(Ordering::Relaxed) {
