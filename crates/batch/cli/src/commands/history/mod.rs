@@ -61,8 +61,8 @@ pub struct HistoryOptions {
     /// Filter Jobs by label, such as `team=physics`.
     #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "job")]
     pub selector: Option<String>,
-    /// Show only Jobs that were active since then, such as `7d` or `2026-01-31`.
-    #[arg(long, value_name = "TIME", conflicts_with_all = ["job", "purge"])]
+    /// Show only Jobs, or runs of a schedule, that were active since then, such as `7d` or `2026-01-31`.
+    #[arg(long, value_name = "TIME", conflicts_with = "purge")]
     pub since: Option<Since>,
     /// Show at most this many Jobs or attempts, or all for 0 [default: 100 in an unfiltered table
     /// of Jobs, otherwise all].
@@ -115,6 +115,11 @@ pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), F
         return terminal.write_line(&format!("history of finished Jobs in {scope} purged"));
     };
     let job = &match scheduled_runs::resolve(&context.client, namespace, job).await? {
+        Named::Job(job) if options.since.is_some() => {
+            return Err(Failure::usage(format!(
+                "--since selects Jobs or the runs of a schedule, but {job} is one Job; remove --since"
+            )));
+        }
         Named::Job(job) => job,
         Named::Schedule(name) if options.purge || options.manifest => {
             return Err(Failure::usage(format!(

@@ -54,6 +54,7 @@ pub fn format_jobs(
             (true, "DURATION", format_run_time(record, now)),
             (is_wide, "CPU", format_total(totals.cpu_microseconds, format_cpu)),
             (is_wide, "MEMORY", format_total(totals.peak_memory_bytes, format_bytes)),
+            (true, "CREATED", format_time(metadata.creation_timestamp)),
             (true, "AGE", format_interval(metadata.creation_timestamp, now)),
             (is_wide || has_owners, "OWNER", format_cell(format_owner(record))),
             (is_wide, "USER", format_cell(record.submitter.as_ref())),
@@ -84,6 +85,7 @@ pub fn format_run(run: &JobRecord, now: Timestamp) -> Row {
         ("STATUS", JobState::from_record(run, run.outcome).to_string()),
         ("ITEMS", format!("{}/{}", run.totals.succeeded_items, run.totals.items.unwrap_or(1))),
         ("DURATION", format_run_time(run, now)),
+        ("CREATED", format_time(run.metadata.creation_timestamp)),
         ("AGE", format_interval(run.metadata.creation_timestamp, now)),
         ("COMMAND", format_cell(run.command.as_ref())),
     ]
