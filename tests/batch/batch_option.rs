@@ -31,7 +31,7 @@ fn each_item_has_its_own_exit_code_output_and_rerun() {
     assert_eq!(BTreeSet::from_iter(column("pod").map(Value::as_str)).len(), 2);
     let (out, err) = workspace.expect(0, "logs job/a --failed");
     assert!(out == "out b" && err.contains("err b\n"), "{out} {err}");
-    assert_eq!(workspace.expect(0, "rerun a --failed -e FIXED=1").0, "out b");
+    assert_eq!(workspace.expect(0, "rerun a --failed --stale keep -e FIXED=1").0, "out b");
 }
 
 #[host_test(Root)]

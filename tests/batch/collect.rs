@@ -27,7 +27,7 @@ fn files_return_to_the_uploaded_directory_across_reruns() {
 
         // The second time, nothing is left to rerun.
         for _ in 0..2 {
-            let (_, err) = workspace.expect(0, "rerun a --failed -e FIXED=b");
+            let (_, err) = workspace.expect(0, "rerun a --failed --stale keep -e FIXED=b");
             assert!(err.contains("files of all items: piecework results a"), "{err}");
         }
         assert_eq!(read_all(&workspace, "sim/out/*"), "1\n2b\n3\n");

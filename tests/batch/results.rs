@@ -27,7 +27,7 @@ fn collects_one_result_for_each_item_across_reruns() {
         );
         assert_eq!((read("0/stderr").as_deref(), read("1/stdout")), (Some("note\n"), None));
 
-        workspace.expect(0, "rerun a --failed -e FIXED=2");
+        workspace.expect(0, "rerun a --failed --stale keep -e FIXED=2");
         assert_eq!(workspace.expect(0, "results a").0, "a\nb2\nc,\"\n");
         workspace.expect(0, "results a --dir out");
         assert_eq!(read("1/stdout").unwrap(), "b2\n");
@@ -42,7 +42,7 @@ fn chosen_items_run_again_whatever_their_outcome() {
     let workspace = Workspace::new();
     workspace.write("task", "echo $1$NEW; [ $1$NEW != 4 ]");
     workspace.expect(1, "run --name a --host --array 1-5 -- sh task {}");
-    let (out, err) = workspace.expect(0, "rerun a --index 1,3-4 -k -e NEW=b");
+    let (out, err) = workspace.expect(0, "rerun a --stale keep --index 1,3-4 -k -e NEW=b");
     assert_eq!(out, "1b\n3b\n4b\n");
     assert!(err.contains("all items: piecework results a"), "{err}");
     assert_eq!(workspace.expect(0, "results a").0, "1b\n2\n3b\n4b\n5\n");
@@ -68,11 +68,15 @@ fn rows_have_the_fields_and_the_origin_of_each_result() {
     workspace.write("task", r#"echo log; echo "{\"score\": $1}"; [ $1$2 = 9 -o $1$2 = 10x ]"#);
     workspace.write("lines", "8\n9\n10\n");
     workspace.expect(1, "run --name a --host --each-line lines -- sh task {}");
-    workspace.command("rerun a --index 2 -- sh task {} x").output().unwrap();
+    workspace.command("rerun a --stale keep --index 2 -- sh task {} x").output().unwrap();
     let (out, _) = workspace.expect(1, "results a -o json --sort=-score");
     let mut rows: Vec<Value> = serde_json::from_str(&out).unwrap();
+    assert!(rows[0]["version"] != rows[1]["version"] && rows[1]["version"] == rows[2]["version"]);
+    assert!(rows[0]["finishedAt"].as_str() >= rows[1]["finishedAt"].as_str().or(Some("~")));
     for row in &mut rows {
-        for varying in ["message", "node", "seconds", "cpuSeconds", "peakMemoryBytes"] {
+        for varying in
+            ["message", "node", "seconds", "cpuSeconds", "peakMemoryBytes", "finishedAt", "version"]
+        {
             row.as_object_mut().unwrap().remove(varying).expect(varying);
         }
     }

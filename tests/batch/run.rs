@@ -137,13 +137,16 @@ fn rerun_of_a_manifest_reads_its_secret_again_and_keeps_indexes() {
     workspace.write("job.yaml", &manifest);
     assert!(workspace.expect(1, "run job.yaml").1.contains("piecework rerun a --failed"));
     assert_eq!(workspace.expect(1, "rerun a --failed").0, "1\n");
-    assert_eq!(workspace.expect(0, "rerun a --failed -e FIXED=yes").0, "1\n");
+    assert_eq!(workspace.expect(0, "rerun a --failed --stale keep -e FIXED=yes").0, "1\n");
     assert!(workspace.expect(0, "rerun a --failed").1.contains("nothing to rerun"));
 
     let (_, err) = workspace.expect(1, "run - < job.yaml");
     assert!(err.contains("repeat the `piecework run`") && !err.contains("rerun"), "{err}");
     assert!(workspace.expect(2, "rerun a --failed").1.contains("needs Secret key"));
-    assert_eq!(workspace.expect(0, "rerun a --failed -f job.yaml -e FIXED=yes").0, "1\n");
+    assert_eq!(
+        workspace.expect(0, "rerun a --failed --stale keep -f job.yaml -e FIXED=yes").0,
+        "1\n"
+    );
 }
 
 #[host_test(Root)]
@@ -161,7 +164,7 @@ fn claims_and_finished_items_survive_a_killed_run() {
     let while_running = workspace.command("rerun a --failed").output().unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
-    let (_, err) = workspace.expect(0, "rerun a --failed -f job.yaml -e FIXED=yes");
+    let (_, err) = workspace.expect(0, "rerun a --failed --stale keep -f job.yaml -e FIXED=yes");
     assert!(text(&while_running).contains("has not finished"), "{}", text(&while_running));
     let files_in_claims: Vec<usize> = err
         .lines()

@@ -229,7 +229,7 @@ const JOB: Section = Section {
         (sweep::OPTIONS_ANNOTATION, "The options of a command, for `--resume` and `rerun`."),
         (
             sweep::DEPENDS_ON_ANNOTATION,
-            "What the results depend on, and which of them are stale, for `--resume` and `rerun`.",
+            "What the results depend on, and the changes that `--stale keep` has accepted.",
         ),
     ],
 };

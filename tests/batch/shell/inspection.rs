@@ -71,7 +71,6 @@ fn a_pod_on_the_server_replaces_that_of_an_earlier_run_in_its_namespace() {
         trap 'piecework server --shutdown' EXIT
         exits 1 piecework run k8s --set job:spec.backoffLimit=0
         exits 1 piecework rerun migrate -n shop
-        grep 'repeating the Job as it was' err
         sed -i 's/syntax error/on the server/' k8s/shop.yaml
         piecework apply -f - <<< '{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"shop"}}'
         piecework apply -f k8s

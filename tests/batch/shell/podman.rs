@@ -87,7 +87,7 @@ fn a_rebuild_replaces_an_import_and_makes_results_stale() {
             exits 2 resume --array 1-2
             grep 'the image app:1 has changed (2 items)' err
             piecework rerun $place --index 1 | equals one
-            exits 0 piecework rerun $place --index 1 --image app:1 --dry-run
+            exits 2 piecework rerun $place --index 1 --image app:1 --dry-run
             grep 'the image app:1 has changed (1 item)' err
             resume --array 1-2 --stale rerun | xargs | equals 'two two'
         done
@@ -104,11 +104,14 @@ fn a_partial_rerun_of_a_manifest_names_the_items_of_each_build() {
         build 1
         exits 1 piecework run --images-from podman indexed.yaml
         build fixed
-        for command in 'rerun app --failed' 'results app'; do
-            exits 0 piecework $command
-            grep -A 2 'items of job/app ran different versions of app:1' err | grep -o ': [01]$' |
-                sort | xargs | equals ': 0 : 1'
+        for command in 'rerun app --failed' 'wait app' 'results app'; do
+            exits 2 piecework $command
+            grep 'the image app:1 has changed (1 item)' err
         done
+        grep -A 2 'items of job/app ran different versions of app:1' err | grep -o ': [01]$' |
+            sort | xargs | equals ': 0 : 1'
+        exits 0 piecework rerun app --failed --stale keep
+        exits 0 piecework wait app
         exits 0 piecework rerun app
         exits 1 grep 'different versions' <<< "$(cat err)"
     "#;

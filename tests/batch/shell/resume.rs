@@ -72,19 +72,84 @@ fn a_running_job_satisfies_only_an_unchanged_submission() {
 }
 
 #[host_test(Root)]
-fn a_partial_rerun_names_the_script_that_has_changed() {
+fn a_partial_rerun_needs_a_decision_about_a_changed_script_even_without_a_name() {
     let script = r#"
-        echo '[ $1 != 2 ]' > s.sh
-        exits 1 piecework run --name a --host --array 1-3 -- sh s.sh {}
-        exits 1 piecework rerun a --failed
-        grep stale err && false
-        echo true > s.sh
-        exits 0 piecework rerun a --failed
-        grep 'warning: 2 of 2 results may be stale' err
-        grep 's.sh has changed (2 items)' err
-        exits 0 piecework rerun a --index 1,3
-        ! grep stale err"#;
+        for policy in keep rerun; do
+            echo 'echo old; [ $1 != 2 ]' > s.sh
+            exits 1 piecework run --host --array 1-3 -- sh s.sh {}
+            job=$(grep -o -m1 'job/sh-[a-z0-9]*' err)
+            exits 1 piecework rerun $job --failed
+            echo 'echo new' > s.sh
+            (mkdir -p elsewhere; cd elsewhere; exits 2 piecework rerun $job --failed
+            grep '2 of 2 results may be stale' err
+            grep ' s.sh has changed (2 items)' err)
+            piecework rerun $job --failed --stale $policy
+            piecework rerun $job --index 2
+            piecework wait $job
+            piecework results $job > $policy
+        done
+        cat keep rerun | xargs | equals 'old new old new new new'"#;
     Shell::new(Account::Root).check(script);
+}
+
+#[smoke_test(Root)]
+fn every_command_gives_the_same_verdict() {
+    let script = include_str!("resume/every_command_gives_the_same_verdict.bash");
+    Shell::new(Account::Rootless).check(script);
+}
+
+#[host_test(Root)]
+fn sweeps_that_write_their_own_files_are_current() {
+    let script = include_str!("resume/sweeps_that_write_their_own_files_are_current.bash");
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn an_item_depends_on_its_counterpart_and_a_report_on_all() {
+    let script = include_str!("resume/an_item_depends_on_its_counterpart_and_a_report_on_all.bash");
+    Shell::new(Account::Rootless).check(script);
+}
+
+#[host_test(Root)]
+fn files_that_a_script_mentions_count_too() {
+    let script = r#"
+        resume() { piecework run --name a --resume -k --host --array 1-2 "$@" -- sh bin/s.sh {}; }
+        mkdir bin
+        echo '. "$(dirname "$0")/lib.sh"; echo $1 >> ran; scale $1' > bin/s.sh
+        echo 'scale() { echo $(($1 * $(cat rate))); }' > bin/lib.sh
+        echo 2 > rate
+        resume | xargs | equals '2 4'
+        rm ran
+        resume
+        echo 3 > rate
+        exits 2 resume
+        grep ' rate has changed (2 items)' err
+        resume --stale rerun | xargs | equals '3 6'
+        echo true >> bin/lib.sh
+        exits 2 resume
+        grep ' bin/lib.sh has changed (2 items)' err"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn another_large_file_of_the_same_size_and_time_is_a_change() {
+    let script = r#"
+        for name in a b; do head -c 2M /dev/urandom > $name; done
+        touch -r a b
+        ln -s a in
+        resume() { piecework run --name a --resume --host -- cksum in; }
+        resume
+        resume
+        ln -sf b in
+        exits 2 resume
+        grep ' in has changed' err"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn a_rerun_notices_an_edited_manifest_or_secret() {
+    let script = include_str!("resume/a_rerun_notices_an_edited_manifest_or_secret.bash");
+    Shell::with_busybox(Account::Root).check(script);
 }
 
 #[host_test(Root)]
@@ -93,10 +158,10 @@ fn a_partial_rerun_names_an_input_that_has_changed() {
         echo old | tee a > b
         exits 1 piecework run --name a --host --each f=a,b,c -- cat {}
         echo new | tee a > c
-        exits 0 piecework rerun a --failed
-        grep 'warning: 1 of 2 results may be stale' err
+        exits 2 piecework rerun a --failed
+        grep '1 of 2 results may be stale' err
         grep ' a has changed (1 item)' err
-        exits 0 piecework rerun a --index 0
+        exits 0 piecework rerun a --index 0,2
         ! grep stale err"#;
     Shell::new(Account::Root).check(script);
 }
@@ -107,20 +172,20 @@ fn a_partial_rerun_makes_the_other_comparisons_of_a_resume() {
         echo 1 | tee a > b
         export MODE=fast
         exits 1 piecework run --name a --host --each f=a,b,c --shell -- 'cat {} && echo $MODE'
-        MODE=slow exits 1 piecework rerun a --failed
+        MODE=slow exits 2 piecework rerun a --failed
         grep -F '$MODE has changed (2 items)' err
-        exits 1 piecework rerun a --failed --env SEED=2
+        exits 2 piecework rerun a --failed --env SEED=2
         grep -e '--env SEED has changed (2 items)' err
         exits 2 piecework rerun a --index 9
         grep stale err && false
         rm a
-        exits 1 piecework rerun a --failed --each f=a,b,c,d
+        exits 2 piecework rerun a --failed --each f=a,b,c,d
         grep ' a was deleted (1 item)' err"#;
     Shell::new(Account::Root).check(script);
 }
 
 #[host_test(Root)]
-fn a_partial_rerun_without_changes_does_not_warn() {
+fn a_partial_rerun_without_changes_needs_no_decision() {
     let script = r#"
         rerun() { exits 1 piecework rerun a --failed "$@"; ! grep stale err; }
         mkdir -p data project/.venv/bin
@@ -168,15 +233,9 @@ fn a_partial_rerun_compares_its_new_upload() {
                 grep stale err && false
             done
             echo 'echo new > made/$1; [ $1 != 2 ] || [ "$SEED" ]' > s.sh
-            exits 1 piecework rerun $job --failed --upload .
-            grep 'warning: 2 of 2 results may be stale' err
+            exits 2 piecework rerun $job --failed --upload .
             grep 's.sh has changed (2 items)' err
-            exits 1 piecework rerun $job --failed
-            grep 'an earlier rerun has changed the upload or the image (2 items)' err
-            exits 0 piecework rerun $job --index 2 --env SEED=2
-            grep -e '--env SEED has changed (2 items)' err
-            advice=$(sed -n 's/.* command with \(.*\)$/\1/p' err)
-            exits 0 run $advice --env SEED=2
+            exits 0 piecework rerun $job --failed --upload . --env SEED=2 --stale rerun
             cat made/* | xargs | equals 'new new new'
             exits 0 piecework rerun $job --failed
             grep stale err && false
@@ -197,7 +256,7 @@ fn a_partial_rerun_compares_its_new_image() {
         piecework image import ../../empty --name app
         exits 1 piecework rerun a --failed
         grep stale err && false
-        piecework rerun a --failed --image app 2> err && false
+        exits 2 piecework rerun a --failed --image app
         grep 'the image app has changed (2 items)' err"#;
     shell.check(script);
 }
@@ -227,14 +286,13 @@ EOF
         exits 1 piecework rerun a --failed
         grep stale err && false
         echo 'test $JOB_COMPLETION_INDEX != 2 -o "$SEED"' > project/s.sh
-        exits 1 piecework rerun a --failed --upload project
+        exits 2 piecework rerun a --failed --upload project
         grep 's.sh has changed (2 items)' err
+        exits 1 piecework rerun a --failed --upload project --stale keep
         exits 1 piecework rerun a --failed
-        grep 'an earlier rerun has changed the upload or the image (2 items)' err
-        exits 0 piecework rerun a --failed --env SEED=2
+        exits 2 piecework rerun a --failed --env SEED=2
         grep -e '--env SEED has changed (2 items)' err
-        exits 0 piecework rerun a --index 0
-        grep 'warning: 1 of 2 results may be stale' err
+        exits 0 piecework rerun a --failed --env SEED=2 --stale keep
         exits 0 piecework rerun a
         exits 0 piecework rerun a --index 0
         ! grep stale err"#;
@@ -265,8 +323,8 @@ EOF
         exits 1 piecework run job.yaml
         exits 1 piecework rerun a --failed
         grep stale err && false
-        exits 0 piecework rerun a --failed --env SEED=b
-        grep 'warning: 2 of 2 results may be stale' err
+        exits 2 piecework rerun a --failed --env SEED=b
+        grep '2 of 2 results may be stale' err
         grep -e '--env SEED has changed (2 items)' err"#;
     Shell::with_busybox(Account::Root).check(script);
 }
@@ -282,7 +340,7 @@ fn a_partial_rerun_compares_the_config_maps_that_it_reads_again() {
         grep stale err && false
         sed -i s/old/new/ rates.yaml
         for _ in 1 2; do
-            exits 1 piecework rerun a --failed
+            exits 2 piecework rerun a --failed
             grep 'configmap/rates has changed (2 items)' err
         done
         exits 1 piecework rerun a
@@ -317,7 +375,7 @@ fn a_partial_rerun_uploads_the_ignored_inputs_of_all_items() {
 }
 
 #[host_test(Root)]
-fn a_resume_remembers_the_doubt_of_a_partial_rerun() {
+fn a_resume_remembers_the_decision_of_a_partial_rerun() {
     let script = r#"
         mkdir project
         echo true | tee project/a > project/b
@@ -325,11 +383,9 @@ fn a_resume_remembers_the_doubt_of_a_partial_rerun() {
         resume() { piecework run --name a --resume --host --upload project "$@" -- sh {}; }
         exits 1 resume --each f=a,b,c
         echo true > project/c
-        exits 0 piecework rerun a --failed --upload project
+        exits 2 piecework rerun a --failed --upload project
         grep 'only unfinished items name it' err
-        exits 2 resume --each f=a,b,c
-        grep 'an earlier rerun has changed the upload or the image (2 items)' err
-        exits 0 resume --each f=a,b,c --stale keep
+        exits 0 piecework rerun a --failed --upload project --stale keep
         exits 0 resume --each f=a,b,c"#;
     Shell::new(Account::Root).check(script);
 }
@@ -400,17 +456,6 @@ fn a_new_item_never_gets_the_index_of_another(mode: Mode) {
     Shell::with_busybox(Account::Root).check_in_mode(mode, script);
 }
 
-#[host_test(Root)]
-fn a_run_without_a_name_has_no_record_of_its_files() {
-    let script = r#"
-        exits 0 piecework run --host -- echo once
-        name=$(grep -o -m1 'echo-[a-z0-9]*' err)
-        exits 2 piecework run --name $name --resume --host -- echo once
-        grep 'had no --name' err
-        piecework run --name $name --resume --stale keep --host -- echo once | equals once"#;
-    Shell::new(Account::Root).check(script);
-}
-
 #[smoke_test(Root)]
 fn single_commands_and_arrays_resume_and_dropped_output_is_computed_again() {
     let script = r#"
@@ -419,7 +464,7 @@ fn single_commands_and_arrays_resume_and_dropped_output_is_computed_again() {
         single | equals once
         equals once < ran
         echo data | exits 2 single
-        piecework rerun a --failed -e UNUSED=1
+        piecework rerun a --failed --stale keep -e UNUSED=1
         piecework results a | equals once
         piecework logs a --all | equals once
 
@@ -464,7 +509,7 @@ fn a_full_rerun_supersedes_earlier_results() {
         xargs < out | equals 'new 1 new 3'
         exits 1 piecework rerun a --index 3
         exits 1 piecework wait a
-        piecework rerun a --failed -- 'echo fixed {} | cat' | equals 'fixed 2'
+        piecework rerun a --failed --stale keep -- 'echo fixed {} | cat' | equals 'fixed 2'
         piecework results a | xargs | equals 'new 1 fixed 2 new 3'
         piecework results a-rerun-0 | xargs | equals 'old 1 old 2 old 3'
         piecework wait a
@@ -479,7 +524,7 @@ fn a_rerun_changes_the_items_the_image_and_the_name() {
         exits 1 piecework run --name a --host -e WORD=kept --each-line list -- false
         piecework rerun a --failed --image busybox --shell -- 'echo $WORD {} | tee -a ran'
         echo c >> list
-        piecework rerun a --failed --host --each-line list | equals 'kept c'
+        piecework rerun a --failed --stale keep --host --each-line list | equals 'kept c'
         piecework results a | cmp - <(sed 's/^/kept /' list)
         wc -l < ran | equals 3
         piecework rerun a --index 0 --name b -e WORD=new | equals 'new a b'

@@ -64,7 +64,7 @@ fn variables_get_the_values_of_each_item(mode: Mode) {
         touch go
         exits 0 $run -- sh -c "$script"
         diff expected out
-        exits 0 piecework rerun a --index 1 -e 'OUT={s}{f}'
+        exits 0 piecework rerun a --stale keep --index 1 -e 'OUT={s}{f}'
         grep -x '2 2b' out
         "#,
     );

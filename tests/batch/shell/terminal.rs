@@ -22,7 +22,7 @@ const REPLACEMENTS: [(&str, &str); 9] = [
     (r"127\.0\.0\.1:\d+", "ADDRESS"),
     (r"\d{4}-\d\d-\d\dT[\d:]+Z", "DATE"),
     (r"\b(\d+m)?[\d.]+m?s\b|\b\d+m\b", "TIME"),
-    (r"(?m)  \d+\.\d+$", "  SECONDS"),
+    (r"(?m)  \d+\.\d+  +[0-9a-f]{8}\b", "  SECONDS  VERSION"),
     // The width of a column of times decides where a command is cut.
     (r"x+\.\.\.", "x..."),
     (r"(\S)  +", "$1  "),

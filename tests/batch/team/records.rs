@@ -94,16 +94,15 @@ fn a_partial_rerun_compares_the_options_of_a_members_job_but_reads_none_of_its_f
     check_as_root(
         &team,
         r#"
-        exits 0 piecework rerun a -n bob --failed
-        grep 'keeping 2 results without a check for changed inputs' err
-        grep 's.sh has changed' err && false
+        exits 2 piecework rerun a -n bob --failed
+        grep 'cannot rerun' err && false
+        grep 's.sh has changed (2 items)' err
         exits 2 piecework rerun c -n bob
         grep "takes its variables from its user's shell" err
         exits 1 piecework rerun b -n bob --failed
         grep keep err && false
-        exits 1 piecework rerun b -n bob --failed --env SEED=2
+        exits 2 piecework rerun b -n bob --failed --env SEED=2
         grep -e '--env SEED has changed (2 items)' err
-        grep 'rerun all items' err
         "#,
     );
 }

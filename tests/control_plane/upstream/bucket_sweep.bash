@@ -72,7 +72,7 @@ exits 1 piecework run --attach --name mixed --batch 4 --timeout 5s "${items[@]}"
 xargs < out | equals '1 4'
 exits 1 piecework wait mixed
 grep '2 of 4 succeeded' out
-piecework rerun mixed --failed --shell -- 'echo {}'
+piecework rerun mixed --failed --stale keep --shell -- 'echo {}'
 piecework results mixed | diff - <(seq 4)
 
 # A scheduled run outlasts its Job, although no client has seen that.

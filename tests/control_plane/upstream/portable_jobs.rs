@@ -16,7 +16,7 @@ const RERUNS_FAILED_ITEMS: &str = r#"
     printf '%s\n' file,text 'a/b.csv,"$(id) ""*"""' c.txt,bad > rows.csv
     attach 1 rows -k --each-row rows.csv --shell -- '[ {text} != bad$FIX ] && echo {#} {file/.} {text}'
     [ "$(cat out)" = '0 b $(id) "*"' ]
-    exits 0 piecework rerun rows --failed --prefix --env FIX=1
+    exits 0 piecework rerun rows --failed --stale keep --prefix --env FIX=1
     [ "$(cat out)" = '[file=c.txt text=bad] 1 c bad' ]
     exits 0 piecework results rows
     [ "$(cat out)" = $'0 b $(id) "*"\n1 c bad' ]
@@ -47,7 +47,7 @@ const CANCELS_A_JOB_THAT_CAN_RUN_AGAIN: &str = r#"
     exits 0 piecework submit --name long --image busybox --array 5 --shell -- 'sleep ${T:-999}; echo {}'
     exits 0 piecework cancel long
     exits 1 piecework wait job/long
-    exits 0 piecework rerun long --failed --env T=0
+    exits 0 piecework rerun long --failed --stale keep --env T=0
     [ "$(cat out)" = 5 ]
 "#;
 

@@ -9,7 +9,8 @@
 //! | [`submit`] | What happens before and after that Job is created? |
 //! | [`sweep`] | Which reruns belong to it, and which one holds each item? |
 //! | [`results`] | What did each item print and write? |
-//! | [`resume`] | Are those results current? |
+//! | [`verdict`] | Are those results whole and current? |
+//! | [`resume`] | Which of them may a new run keep? |
 //! | [`state`] | Why does it wait, and what has it used? |
 //! | [`control`] | How is it stopped or changed? |
 //!
@@ -28,3 +29,4 @@ pub mod state;
 pub mod submit;
 pub mod suggestion;
 pub mod sweep;
+pub mod verdict;

@@ -1,8 +1,10 @@
-//! Remembers where the objects beside a run's Jobs came from, so that a rerun can read them again.
+//! Remembers where the objects of a run came from, so that a rerun can read them again.
 
 use std::fs;
 
+use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::items::INPUTS_LABEL;
+use piecework_jobs::{object::fields::is_job, verdict::ManifestSource};
 use serde_json::Value;
 
 /// Returns whether a rerun needs `object` from a manifest. The history has Jobs and their inputs.
@@ -10,7 +12,7 @@ pub(crate) fn is_companion(object: &Value) -> bool {
     object["apiVersion"] != "batch/v1" && object["metadata"]["labels"][INPUTS_LABEL].is_null()
 }
 
-/// The objects beside the Jobs, as they were read from files.
+/// The objects of a run, as they were read from files.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CompanionFiles {
     paths: Vec<String>,
@@ -18,21 +20,47 @@ pub(crate) struct CompanionFiles {
 }
 
 impl CompanionFiles {
-    /// Keeps nothing if one of the `sources` is not a file or directory, such as a pipe or a URL.
+    /// Keeps no paths if one of the `sources` is not a file or directory, such as a pipe or a URL.
     pub fn new<'a>(sources: &[String], objects: impl Iterator<Item = &'a Value>) -> Self {
         let resolve = |source: &String| {
             let path = fs::canonicalize(source).ok().filter(|path| path.is_file() || path.is_dir());
             path.filter(|_| source != "-")?.into_os_string().into_string().ok()
         };
-        let Some(paths) = sources.iter().map(resolve).collect() else { return Self::default() };
-        Self { paths, objects: objects.filter(|object| is_companion(object)).cloned().collect() }
+        let paths = sources.iter().map(resolve).collect::<Option<_>>().unwrap_or_default();
+        Self { paths, objects: objects.cloned().collect() }
+    }
+
+    /// Returns the Job that has or generates this name.
+    pub fn find_job(&self, name: &str, namespace: &str) -> Option<&Value> {
+        self.objects.iter().filter(|object| is_job(object)).find(|job| {
+            let read = |field: &str| job["metadata"][field].as_str();
+            let generates = || read("generateName").is_some_and(|start| name.starts_with(start));
+            read("name").map_or_else(generates, |own| own == name)
+                && read("namespace").is_none_or(|own| own == namespace)
+        })
+    }
+
+    /// Like [`Self::find_job`]. A Job that was made from a CronJob, or whose name has a variable, can
+    /// come from any Job or CronJob.
+    pub fn find_definition(&self, name: &str, namespace: &str) -> Value {
+        let all = || self.objects.iter().filter(|object| !is_companion(object)).cloned().collect();
+        self.find_job(name, namespace).cloned().unwrap_or_else(all)
+    }
+
+    /// Makes `job`, which is the final `object`, record its definition, and its files if `is_local`.
+    pub fn record(&self, job: &mut Job, object: &Value, namespace: &str, is_local: bool) {
+        let name = job.metadata.name.as_ref().or(job.metadata.generate_name.as_ref());
+        let definition = self.find_definition(name.map_or("", String::as_str), namespace);
+        let paths = if is_local { self.paths.clone() } else { Vec::new() };
+        ManifestSource { paths, is_verbatim: definition == *object }.record(job, &definition);
     }
 
     /// Returns the paths that reproduce the companions among a run's final `objects`, or `None` if
     /// there are no companions. The list is empty if an option has changed, added or removed one.
     pub fn find_paths<'a>(&self, objects: impl Iterator<Item = &'a Value>) -> Option<Vec<String>> {
         let companions = Vec::from_iter(objects.filter(|object| is_companion(object)));
-        let is_unchanged = companions.iter().copied().eq(&self.objects);
+        let is_unchanged =
+            companions.iter().copied().eq(self.objects.iter().filter(|it| is_companion(it)));
         let paths = if is_unchanged { self.paths.clone() } else { Vec::new() };
         (!companions.is_empty()).then_some(paths)
     }

@@ -11,9 +11,9 @@ use piecework_client::untyped::{ApiClient, Failure, Reporter, object::SelectedOb
 use piecework_jobs::{
     command::portability::forget_options,
     object::{access::set_annotation, fields::is_job},
-    resume,
     submit::{inputs, plan::JobPlan, submission::Submission},
     suggestion::suggest,
+    verdict::record_settings,
 };
 use serde_json::json;
 
@@ -69,6 +69,9 @@ impl Rollout {
         for (index, Document { object, .. }) in documents.iter().enumerate() {
             if let Some(mut plan) = JobPlan::from_manifest(object) {
                 forget_options(&mut plan.job);
+                let namespace = get_namespace(object, &request.namespace);
+                let files = &manifests.companion_files;
+                files.record(&mut plan.job, object, namespace, request.is_ephemeral_server);
                 self.plans.insert(index, plan);
             } else if is_job(object) {
                 // The server explains what is wrong with a malformed one.
@@ -84,7 +87,7 @@ impl Rollout {
         if let Some(paths) = paths.filter(|_| request.is_ephemeral_server) {
             for JobPlan { job, .. } in self.plans.values_mut() {
                 set_annotation(job, MANIFESTS_ANNOTATION, json!(paths).to_string());
-                resume::record_config_maps(job, &companions);
+                record_settings(job, &companions);
             }
         }
         self.serves_webhooks = documents.iter().any(|each| webhooks::adds_webhook(&each.object))

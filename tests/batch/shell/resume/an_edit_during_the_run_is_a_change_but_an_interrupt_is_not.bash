@@ -31,5 +31,5 @@ echo 'echo old; [ $1 != 2 ] || mv new.sh mixed.sh' > mixed.sh
 echo 'echo new' > new.sh
 mixed() { piecework run --name mixed --resume -k --host -j1 --array 1-3 "$@" -- sh mixed.sh {}; }
 exits 2 mixed
-grep 'has ended, but 2 of 3 results may be stale' err
+grep 'in job/mixed, 2 of 3 results may be stale' err
 mixed --stale rerun | uniq | equals new

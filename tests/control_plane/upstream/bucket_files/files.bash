@@ -44,9 +44,9 @@ done
 
 # A rerun uses the snapshot.
 rm sim
-piecework rerun files --failed --env FIXED=yes --dry-run -o json > ../rerun.json
+piecework rerun files --failed --stale keep --env FIXED=yes --dry-run -o json > ../rerun.json
 exits 1 grep -e AWS_ -e secretKeyRef ../rerun.json
-exits 0 piecework rerun files --failed --env FIXED=yes
+exits 0 piecework rerun files --failed --stale keep --env FIXED=yes
 exits 0 piecework results files --dir ../results
 find ../results -name '[123].txt' -exec cat {} + | sort | diff - <(seq -f 'result %g' 3)
 [ -z "$(find ../results -name old)" ]

@@ -29,5 +29,5 @@ kill -INT $!
 wait $! || [ $? = 130 ]
 cat err >&2
 grep '1 of 2 succeeded; to continue: piecework rerun away --failed' err
-exits 0 piecework rerun away --failed --env T=0
+exits 0 piecework rerun away --failed --stale keep --env T=0
 piecework results away | equals $'0\n1'

@@ -7,7 +7,11 @@ use std::{collections::BTreeSet, pin::pin, time::Duration};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_batch_api::{attempts::is_command, history::JobOutcome, sweep::SweepStatus};
+use piecework_batch_api::{
+    attempts::is_command,
+    history::JobOutcome,
+    sweep::{Continuation, SweepStatus},
+};
 use piecework_client::{
     path::namespace_path,
     untyped::{
@@ -26,6 +30,7 @@ use piecework_jobs::{
     scheduled_runs::{check_argument, resolve_to_job},
     suggestion::{suggest, suggest_for},
     sweep::{Sweep, confirm_successes, is_here},
+    verdict::{Verdict, judge_job},
 };
 use piecework_manifests::{error::FAILED, json::format_pretty};
 use serde_json::json;
@@ -55,6 +60,8 @@ struct AwaitedJob {
     has_history: bool,
     /// Why the state may be out of date.
     problem: Option<String>,
+    /// Empty until the sweep is complete.
+    verdict: Verdict,
 }
 
 impl AwaitedJob {
@@ -80,6 +87,18 @@ impl AwaitedJob {
             }
         }
         result
+    }
+
+    /// Reads the verdict on a complete sweep, and returns what is wrong with its results.
+    async fn judge(&mut self, context: &Context, limit: Duration) -> Result<(), Failure> {
+        if self.summarize().state != JobState::Complete {
+            return Ok(());
+        }
+        self.verdict = timeout(limit, judge_job(&context.client, &self.job))
+            .await
+            .unwrap_or_else(|_| Err(build_timeout_error()))?;
+        let checks = [self.verdict.ensure_whole(), self.verdict.ensure_current()];
+        Failure::combine(checks.into_iter().filter_map(Result::err).collect())
     }
 
     fn summarize(&self) -> JobSummary {
@@ -127,6 +146,7 @@ impl AwaitedJob {
         if problem.is_some() {
             object["state"] = UNREACHABLE.into();
         }
+        object["verdict"] = json!(self.verdict);
         object["reason"] = reason.into();
         object["message"] = problem.unwrap_or(message).into();
         format_pretty(&object)
@@ -156,7 +176,8 @@ pub fn report_unreachable(terminal: &Terminal, options: &WaitOptions, message: &
 ///
 /// # Errors
 ///
-/// Fails if the options are invalid, a Job's outcome cannot be determined, or the timeout expires.
+/// Fails if the options are invalid, a Job's outcome cannot be determined, the timeout expires, or
+/// the results of a complete Job are not whole and current.
 pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failure> {
     let limit = options.timeout.as_deref().map(parse_timeout).transpose()?;
     let start = Instant::now();
@@ -180,6 +201,9 @@ pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failur
             });
             if job.outcome == JobOutcome::Complete && !job.has_history {
                 result = job.confirm(context, lookup_limit).await;
+            }
+            if result.is_ok() && (job.has_history || Continuation::from_job(&job.job).number > 0) {
+                result = job.judge(context, lookup_limit).await;
             }
         }
         (object, found, result)
@@ -309,6 +333,7 @@ async fn find_job(
         exists: newest.exists,
         has_history,
         problem: None,
+        verdict: Verdict::default(),
     })
 }
 

@@ -41,7 +41,7 @@ pub struct CommandOptions {
     #[arg(long, alias = "resume-failed", requires = "name")]
     #[arg(conflicts_with_all = ["gang", "interactive", "tty"], help_heading = "Items")]
     pub resume: bool,
-    /// What --resume does with results whose command, files, image or dependencies have changed:
+    /// What to do with earlier results whose command, files, image or dependencies have changed:
     /// run those items again, or keep their results until the next change [default: exit with 2].
     #[arg(long, value_name = "rerun|keep", value_parser = parse_stale, requires = "resume")]
     #[arg(help_heading = "Items")]

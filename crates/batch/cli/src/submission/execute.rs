@@ -9,13 +9,14 @@ use futures::{Stream, StreamExt};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
-use piecework_batch_api::history::JobOutcome;
+use piecework_batch_api::{attempts::is_command, history::JobOutcome, sweep::Continuation};
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_jobs::{
     command::gang::uses_gang,
     object::fields::reads_stdin,
     results::collect::stores_files,
     submit::{service_pods, submission::Submission, ttl, webhooks},
+    verdict::judge_job,
 };
 use piecework_manifests::{
     check::BlockerMonitor,
@@ -53,12 +54,11 @@ pub async fn submit_and_follow(
         }
         let print = |running: &Job| print_submitted(request, running, progress);
         workload.resume(&context.client, &request.submit, print).await?;
-        let shared_files = workload.plan().map(|plan| plan.shared_files.clone());
         let mut submission = Submission::new(&context.client, &request.submit).await?;
         let stages = workload.prepare(&mut submission, &mut rollout, false, progress).await?;
-        Ok::<_, RunError>((stages, submission, workload.list_all_documents()?, shared_files))
+        Ok::<_, RunError>((stages, submission, workload.list_all_documents()?))
     };
-    let (stages, mut submission, documents, shared_files) =
+    let (stages, mut submission, documents) =
         match unless_interrupted(Box::pin(preparing), interrupts.next()).await {
             Ok(prepared) => prepared,
             Err(error) => {
@@ -149,14 +149,23 @@ pub async fn submit_and_follow(
         }
         return code;
     }
-    if let ([job], Some(files), COMPLETE) = (&submission.jobs[..], &shared_files, code) {
-        let [namespace, uid] = [job.job.namespace(), job.job.uid()].map(Option::unwrap_or_default);
-        if let Err(failure) =
-            Box::pin(files.ensure_unedited(&context.client, &namespace, &uid)).await
-        {
-            progress.print_note(&failure.to_message());
-            code = REJECTED;
-        }
+    // Nothing is compared within the first run of a manifest, and the output has been read already.
+    if let ([created], COMPLETE) = (&submission.jobs[..], code)
+        && (is_command(&created.job.metadata) || Continuation::from_job(&created.job).number > 0)
+    {
+        let verdict = tokio::select! {
+            biased;
+            verdict = judge_job(&context.client, &created.job) => Some(verdict),
+            _ = interrupts.next() => None,
+        };
+        code = match verdict.map(|verdict| verdict?.ensure_current()) {
+            Some(Ok(())) => COMPLETE,
+            Some(Err(failure)) => {
+                progress.print_note(&failure.to_message());
+                REJECTED
+            }
+            None => INTERRUPTED,
+        };
     }
     if code == COMPLETE {
         let result = tokio::select! {

@@ -610,11 +610,7 @@ impl JobFollower {
                 let (client, created) = (&self.client, &job.created);
                 files::offer_stored(client, &self.request, created, progress).await;
             }
-            let mut images = job.images.clone();
-            if let Err(failure) = Box::pin(images.add_kept(&self.client, &job.job)).await {
-                progress.warn(&format!("cannot compare images: {failure}"));
-            }
-            if let Some(warning) = images.describe_mixture(&job.job) {
+            if let Some(warning) = job.images.describe_mixture(&job.job) {
                 progress.print_note(&warning);
             }
             if let Err(failure) = job.missing.clone().ensure_empty(&self.client, &job.job) {

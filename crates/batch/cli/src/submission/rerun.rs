@@ -1,6 +1,6 @@
 //! The options of `rerun`.
 
-use clap::{Arg, Args};
+use clap::{Arg, Args, builder::Resettable};
 use futures::future::LocalBoxFuture;
 use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::{
@@ -10,7 +10,7 @@ use piecework_jobs::{
     suggestion::suggest,
     sweep::{ItemSelection, Sweep},
 };
-use piecework_manifests::{error::RunError, rerun::read_companions};
+use piecework_manifests::{error::RunError, rerun::read_again};
 
 use super::{RunRequest, Workload};
 use crate::{Context, job_options::CommandOptions};
@@ -41,7 +41,8 @@ pub struct RerunSelection {
 /// Replaces the help of the options whose defaults differ from those of a new Job.
 fn describe_as_change(option: Arg) -> Arg {
     let help = match option.get_id().as_str() {
-        "resume" | "stale" => return option.hide(true),
+        "resume" => return option.hide(true),
+        "stale" => return option.requires(Resettable::Reset),
         "command" => "Run this instead. One word replaces the script of a Job with --shell",
         "name" => "Start a separate Job of this name, and leave the earlier one as it is",
         "image" => "Run the current version of this image [default: the version that the Job ran]",
@@ -84,9 +85,10 @@ pub fn prepare_rerun<'a>(
         })?;
         let spec = RerunSpec { selection, changes: changes.into() };
         check_owner(&sweep, &spec, &mut request.submit).await?;
-        let companions =
-            read_companions(&sweep, filename, request.submit.is_ephemeral_server).await?;
-        let supplied = Vec::from_iter(companions.objects().cloned());
+        let is_temporary = request.submit.is_ephemeral_server;
+        let (companions, edited) =
+            read_again(&sweep, filename, is_temporary, spec.changes.stale).await?;
+        let supplied = Vec::from_iter(companions.objects().cloned().chain(edited));
         let planned = plan(&sweep, &spec, &supplied, &request.submit).await?;
         let workload = planned.map(|plan| Workload::new(plan, companions));
         // A killed run may not have delivered the results of all items that succeeded.

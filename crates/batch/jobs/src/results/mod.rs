@@ -34,6 +34,7 @@ use crate::{
     submit::image::ImageVersions,
     suggestion::suggest_for,
     sweep::{Sweep, SweepJob, SweepRows, SweepRun},
+    verdict::version::Versions,
 };
 
 /// One item, without its output.
@@ -105,6 +106,7 @@ pub struct ResultReader {
     chunk: Option<(usize, Option<InputChunk>)>,
     missing: MissingOutput,
     images: ImageVersions,
+    versions: Versions,
 }
 
 impl ResultReader {
@@ -162,6 +164,7 @@ impl ResultReader {
             chunk: None,
             missing,
             images: ImageVersions::default(),
+            versions: Versions::default(),
         })
     }
 
@@ -219,6 +222,11 @@ impl ResultReader {
     /// Returns whether a pending item is known to be running.
     pub fn is_running(&self, item: &ItemResult) -> bool {
         item.outcome == ItemOutcome::Pending && self.running.contains(item.index)
+    }
+
+    /// Returns a short digest of what an item has run, if it has.
+    pub fn describe_version(&mut self, item: &ItemResult) -> Option<String> {
+        Some(self.versions.describe(item.find_run()?, item.attempt()?))
     }
 
     /// Returns an item's input line. `None` if the Job has no inputs, or if the line cannot be

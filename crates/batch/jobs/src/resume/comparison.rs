@@ -1,57 +1,76 @@
-//! Compares all that the results of a sweep depend on with what a new item would get.
+//! Compares the results that a new run would keep with what its own items will get.
 
 use std::{collections::HashMap, path::PathBuf};
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_batch_api::{files::UPLOAD_DIRECTORY_ANNOTATION, items::ItemIndexes};
-use piecework_client::untyped::Failure;
+use piecework_batch_api::items::ItemIndexes;
+use piecework_client::{
+    clock::{Clock, SystemClock},
+    untyped::Failure,
+};
+use piecework_explain::text::count;
 
 use super::{
-    changes::Changes,
-    context::{self, Context, Extent},
-    files::{self, Naming},
+    Resumption, commands,
+    files::{LocalFiles, Naming},
     uploads::{self, UploadUse},
     warn,
 };
 use crate::{
+    command::spec::StalePolicy,
     history::content::open_retrying_store,
-    object::access::find_annotation,
     submit::{image::CurrentImage, upload::Upload},
-    sweep::{Survey, Sweep},
+    sweep::{ItemList, Survey, Sweep},
+    verdict::{self, Visited, changes::Changes, context::Context},
 };
 
 /// The results of a sweep, and the changes that have been found so far.
 pub(super) struct Comparison<'a> {
-    pub sweep: &'a Sweep,
-    pub survey: &'a Survey,
-    /// The paths that the items of the new Job name.
-    pub named: &'a HashMap<PathBuf, Naming>,
+    sweep: &'a Sweep,
+    survey: &'a Survey,
+    kept: &'a ItemIndexes,
+    /// The paths that the items of the new Job name. `None` if this process cannot see their files.
+    named: Option<&'a HashMap<PathBuf, Naming>>,
     pub changes: Changes,
 }
 
-impl Comparison<'_> {
-    /// Iterates over the Jobs that have run some of `items`, with their share.
-    fn divide<'a>(
+impl<'a> Comparison<'a> {
+    pub fn new(
+        sweep: &'a Sweep,
         survey: &'a Survey,
-        items: &'a ItemIndexes,
-    ) -> impl Iterator<Item = (&'a Job, ItemIndexes)> {
-        let parts =
-            survey.iter().map(|(part, _)| (&part.run.job, part.indexes.intersection(items)));
+        kept: &'a ItemIndexes,
+        named: Option<&'a HashMap<PathBuf, Naming>>,
+    ) -> Self {
+        Self { sweep, survey, kept, named, changes: Changes::default() }
+    }
+
+    /// Iterates over the Jobs that have run some of the kept items, with their share.
+    fn divide(&self) -> impl Iterator<Item = (&'a Job, ItemIndexes)> + use<'a> {
+        let Self { survey, kept, .. } = *self;
+        let parts = survey.iter().map(|(part, _)| (&part.run.job, part.indexes.intersection(kept)));
         parts.filter(|(_, own)| !own.is_empty())
     }
 
-    /// Compares the files outside the upload of `job` with what `items` have recorded. Blocks.
-    pub fn compare_files(&mut self, job: &Job, items: &ItemIndexes) {
-        let upload = find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION).map(AsRef::as_ref);
-        let mut recorded = items.clone();
+    /// Compares the image that the items have run. See [`CurrentImage::compare`] for `job`.
+    pub fn compare_image(&mut self, mut image: CurrentImage, job: &mut Job) {
+        for (earlier, own) in self.divide() {
+            if let Some((description, evidence)) = image.compare(earlier, job) {
+                self.changes.add(description, evidence, own.iter());
+            }
+        }
+    }
+
+    /// Compares the files outside the upload with what the items have recorded. Blocks.
+    fn compare_files(&mut self, files: &LocalFiles) {
+        let mut recorded = self.kept.clone();
         for (part, _) in self.survey.iter() {
             if Context::from_job(&part.run.job).is_none() {
-                let own = part.indexes.intersection(items);
-                files::compare_times(&part.run, &own, self.named, upload, &mut self.changes);
+                let own = part.indexes.intersection(self.kept);
+                files.compare_times(&part.run, &own, &mut self.changes);
                 recorded = recorded.difference(&own);
             }
         }
-        let emptied = files::compare(self.survey, &recorded, self.named, upload, &mut self.changes);
+        let emptied = files.compare(self.survey, &recorded, &mut self.changes);
         warn(&self.sweep.reader.client, &emptied, |paths| {
             format!(
                 "what finished items wrote to {paths} is gone, and they will not write it again"
@@ -59,55 +78,96 @@ impl Comparison<'_> {
         });
     }
 
-    /// Compares the command of `job`, and what it uses of the shell, with those of `items`.
-    pub fn compare_command(&mut self, job: &Job, items: &ItemIndexes) {
-        for (earlier, own) in Self::divide(self.survey, items) {
-            for (description, evidence) in context::compare(earlier, job) {
-                self.changes.add(description, evidence, own.iter());
-            }
-        }
-    }
-
-    /// Compares the image that `items` have run. See [`CurrentImage::compare`] for `job`.
-    pub fn compare_image(&mut self, mut image: CurrentImage, job: &mut Job, items: &ItemIndexes) {
-        for (earlier, own) in Self::divide(self.survey, items) {
-            if let Some((description, evidence)) = image.compare(earlier, job) {
-                self.changes.add(description, evidence, own.iter());
-            }
-        }
-    }
-
-    /// Adds those of `items` that have no other change, but come from a run that is
-    /// [outdated](Context::outdated) to at least `extent`.
-    pub fn add_outdated(&mut self, context: &Context, extent: Extent, items: &ItemIndexes) {
-        let others = items.difference(&self.changes.list_items());
-        for (part, _) in self.survey.iter() {
-            let uid = part.run.uid();
-            if context.outdated.get(uid) >= Some(&extent) {
-                let description = "an earlier rerun has changed the upload or the image".into();
-                self.changes.add(
-                    description,
-                    uid.into(),
-                    part.indexes.intersection(&others).iter(),
-                );
-            }
-        }
-    }
-
-    /// Compares the snapshots that `items` have used with `upload`. `context` is the new Job's.
-    pub async fn compare_upload(
-        &mut self,
-        upload: &Upload,
-        context: &Context,
-        items: &ItemIndexes,
-    ) -> Result<(), Failure> {
+    /// Compares the snapshots that the items have used with `upload`. `context` is the new Job's.
+    async fn compare_upload(&mut self, upload: &Upload, context: &Context) -> Result<(), Failure> {
         let Self { sweep, survey, named, .. } = *self;
-        let lists = context.lists.iter().map(PathBuf::from);
-        let upload = UploadUse { upload, named, lists: lists.collect(), survey };
+        let unknown = HashMap::new();
+        let lists = context.lists.iter().map(PathBuf::from).collect();
+        let upload = UploadUse { upload, named: named.unwrap_or(&unknown), lists, survey };
         let store = open_retrying_store(&sweep.reader.client, &sweep.reader.namespace).await?;
-        for (earlier, own) in Self::divide(survey, items) {
+        for (earlier, own) in self.divide() {
             uploads::compare(&*store, &upload, earlier, &own, &mut self.changes).await?;
         }
         Ok(())
+    }
+
+    /// Compares all but the image with `job`, which is that of `run` as it will be submitted, and
+    /// has all `items`. Records the user's decision in `run`, and returns the items to run again.
+    ///
+    /// # Errors
+    ///
+    /// Says that the user cannot `verb` the sweep if results are stale and `run` has no policy.
+    pub async fn decide(
+        mut self,
+        job: &Job,
+        items: &ItemList,
+        run: &mut Resumption<'_>,
+        verb: &str,
+    ) -> Result<ItemIndexes, Failure> {
+        let Self { sweep, survey, kept, named, .. } = self;
+        let client = &sweep.reader.client;
+        let earlier = Context::from_job(&sweep.newest.job).unwrap_or_default();
+        let mut context = Context::from_job(job).unwrap_or_default();
+        context.add_lists(run.sources);
+        for (other, own) in self.divide() {
+            for (description, evidence) in commands::compare(other, job) {
+                self.changes.add(description, evidence, own.iter());
+            }
+        }
+        let files = named.map(|named| LocalFiles::new(sweep, named, job));
+        match &files {
+            _ if kept.is_empty() => {}
+            Some(files) => self.compare_files(files),
+            None => verdict::files::compare_records(sweep, survey, kept, &mut self.changes),
+        }
+        if let Some(upload) = &run.upload {
+            self.compare_upload(upload, &context).await?;
+        }
+        let mut changes = self.changes;
+        let mut stored =
+            verdict::compare_runs(sweep, survey, items, &context, &mut Visited::default()).await?;
+        for found in [&mut changes, &mut stored] {
+            context.accepted.extend(found.accept(Some(&earlier.accepted)));
+            if run.policy == Some(StalePolicy::Keep) {
+                context.accepted.extend(found.clone().accept(None));
+            }
+        }
+        let has_decided = run.policy == Some(StalePolicy::Keep)
+            || (files.is_some() && earlier.find_kept(sweep).is_some());
+        context.kept = match has_decided {
+            true => Some((sweep.newest.uid().into(), SystemClock.now())),
+            false => earlier.kept,
+        };
+        if context != Context::default() {
+            context.write(run.job);
+        }
+
+        stored.retain(kept);
+        changes.merge(stored);
+        let stale = changes.list_items();
+        let amount = format!("{} of {}", stale.len(), count(kept.len().into(), "result"));
+        let reasons = changes.describe();
+        match run.policy {
+            _ if stale.is_empty() => {}
+            None => {
+                return Err(Failure::usage(format!(
+                    "cannot {verb} job/{}: {amount} may be stale:{reasons}\nAdd --stale rerun to run \
+                     those items again, or --stale keep to accept their results.",
+                    sweep.name()
+                )));
+            }
+            Some(StalePolicy::Keep) => {
+                client.report(&format!("keeping {amount} that may be stale:{reasons}"));
+                return Ok(ItemIndexes::default());
+            }
+            Some(StalePolicy::Rerun) => {
+                client.inform(&format!("replacing {amount}:{reasons}"));
+                let logs = files.map(|files| files.list_appended(&stale)).unwrap_or_default();
+                warn(client, &logs, |paths| {
+                    format!("what those items appended to {paths} stays there")
+                });
+            }
+        }
+        Ok(stale)
     }
 }

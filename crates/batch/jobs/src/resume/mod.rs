@@ -1,12 +1,13 @@
-//! `--resume`: makes a new command continue the sweep of its name and directory (ADR 0066), and
-//! finds the results that are stale (ADR 0073).
+//! Makes a new run continue a sweep, with `--resume` or as a partial rerun (ADR 0066).
+//!
+//! A run keeps no result that differs from what it would compute, unless `--stale` has decided
+//! (ADR 0073). The [verdict](crate::verdict) relies on that.
 
-mod changes;
+mod commands;
 mod comparison;
-mod context;
 mod files;
-mod partial_rerun;
-mod shared_files;
+mod rerun;
+mod settings;
 mod uploads;
 
 use std::{collections::HashMap, os::unix::fs::MetadataExt, path::PathBuf};
@@ -23,20 +24,9 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::{count, format_list, neutralize};
-use piecework_snapshot::named_files::Role;
 
-pub(crate) use self::partial_rerun::keep_results;
-use self::{
-    changes::Changes,
-    comparison::Comparison,
-    context::{Context, Extent},
-    files::Naming,
-    uploads::Collected,
-};
-pub use self::{
-    context::{record, record_config_maps},
-    shared_files::SharedFiles,
-};
+pub(crate) use self::rerun::review_rerun;
+use self::{comparison::Comparison, files::Naming, uploads::Collected};
 use crate::{
     command::{
         sources::Source,
@@ -56,6 +46,7 @@ use crate::{
     sweep::{
         ItemList, Remainder, Survey, Sweep, SweepBase, SweepPart, SweepRows, SweepRun, is_here,
     },
+    verdict::{context::Context, record},
 };
 
 /// A command that continues a sweep, with `--resume` or as a partial rerun. Its Job has all items.
@@ -71,8 +62,8 @@ pub struct Resumption<'a> {
 
 /// What `--resume` has to do.
 pub enum ResumePlan {
-    /// Create the Job, and check these files when it has ended.
-    Create(Box<SweepBase>, SharedFiles),
+    /// Create the Job.
+    Create(Box<SweepBase>),
     /// Nothing, because this Job is running all items that have no success.
     Running(Box<Job>),
     /// Nothing, because there are no items and there were none before.
@@ -103,11 +94,6 @@ pub async fn plan(
     }
     let mut items = ItemList::from_inputs(job, command.inputs);
     let named = files::list_named(job, &items, command.inputs, request.caller.as_ref())?;
-    let policy = command.policy;
-    let select_shared = |named| match policy {
-        Some(StalePolicy::Keep) => SharedFiles::default(),
-        _ => SharedFiles::select(named),
-    };
     let sweep = loop {
         if let Some(caller) = &request.caller {
             record(client, &request.namespace, job, caller).await?;
@@ -118,7 +104,7 @@ pub async fn plan(
             return Ok(if items.indexes.is_empty() {
                 ResumePlan::Empty
             } else {
-                ResumePlan::Create(base.into(), select_shared(named))
+                ResumePlan::Create(base.into())
             });
         };
         let is_active = sweep.newest.outcome == JobOutcome::Active && sweep.newest.exists;
@@ -129,7 +115,7 @@ pub async fn plan(
             break sweep;
         } else if request.detach {
             let is_same = command.policy.is_none()
-                && context::compare(&sweep.newest.job, job).is_empty()
+                && commands::compare(&sweep.newest.job, job).is_empty()
                 && !has_newer_files(&sweep.newest.job, &named, command.upload.as_deref());
             if is_active && is_same && is_running(&sweep, &items).await? {
                 return Ok(ResumePlan::Running(sweep.newest.job.into()));
@@ -159,7 +145,7 @@ pub async fn plan(
     sweep.link(command.job, items.number, remainder.continuation).await?;
     client.inform(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
     let base = SweepBase { name, newest: Some(sweep.newest), parts: remainder.parts, replaceable };
-    Ok(ResumePlan::Create(base.into(), select_shared(named)))
+    Ok(ResumePlan::Create(base.into()))
 }
 
 /// Narrows the Job, and also returns [`SweepBase::replaceable`].
@@ -171,7 +157,6 @@ async fn select(
     items: &mut ItemList,
 ) -> Result<(Remainder, Vec<PathBuf>), Failure> {
     let client = &sweep.reader.client;
-    let newest = &sweep.newest.job;
     let survey = sweep.survey(command.job, items, true).await?;
     let mut damaged = list_damaged(sweep, &survey).await?;
     let mut collected = None;
@@ -182,53 +167,13 @@ async fn select(
     let done = survey.whole.difference(&ItemIndexes::from_iter(damaged));
     let lost = survey.succeeded.difference(&done);
 
-    let mut context = Context::from_job(command.job).unwrap_or_default();
-    context.add_lists(command.sources);
-    let mut comparison = Comparison { sweep, survey: &survey, named, changes: Changes::default() };
+    let mut comparison = Comparison::new(sweep, &survey, &done, Some(named));
     if !done.is_empty() {
         let image = CurrentImage::find(client, request, command.job).await?;
-        comparison.compare_image(image, command.job, &done);
-        comparison.compare_command(command.job, &done);
-        comparison.compare_files(command.job, &done);
-        if let Some(upload) = &command.upload {
-            comparison.compare_upload(upload, &context, &done).await?;
-        }
+        comparison.compare_image(image, command.job);
     }
-    let earlier = Context::from_job(newest).unwrap_or_default();
-    // The comparison of uploads above has found the changes that affect only some items.
-    comparison.add_outdated(&earlier, Extent::All, &done);
-    let mut changes = comparison.changes;
-    context.accepted = changes.accept(Some(&earlier.accepted));
-    let mut stale = changes.list_items();
-    let amount = format!("{} of {}", stale.len(), count(done.len().into(), "result"));
-    match command.policy {
-        _ if stale.is_empty() => {}
-        None => {
-            let problem = format!(
-                "{amount} may be stale:{}\nAdd --stale rerun to run those items again, or --stale \
-                 keep to accept their results.",
-                changes.describe()
-            );
-            return Err(refuse(sweep.name(), &problem));
-        }
-        Some(StalePolicy::Rerun) => {
-            client.inform(&format!("replacing {amount}:{}", changes.describe()));
-            let logs = files::list_appended(
-                named,
-                &stale,
-                command.upload.as_deref().map(Upload::directory),
-            );
-            warn(client, &logs, |paths| {
-                format!("what those items appended to {paths} stays there")
-            });
-        }
-        Some(StalePolicy::Keep) => {
-            client.report(&format!("keeping {amount} that may be stale:{}", changes.describe()));
-            context.accepted.extend(changes.accept(None));
-            stale = ItemIndexes::default();
-        }
-    }
-    context.write(command.job);
+    let job = command.job.clone();
+    let stale = comparison.decide(&job, items, command, "resume").await?;
     if !lost.is_empty() {
         client.warn(&format!(
             "running {} again, because the history lacks output or files",
@@ -297,7 +242,7 @@ fn has_newer_files(
     let annotations = job_spec(running).template.metadata.iter().flat_map(|all| &all.annotations);
     let submitted =
         annotations.filter_map(|all| all.get(SUBMITTED_AT_ANNOTATION)?.parse().ok()).next();
-    let inputs = named.iter().filter(|(_, naming)| naming.role == Role::Unknown);
+    let inputs = named.iter().filter(|(_, naming)| !naming.role.is_redirection());
     let uploaded = upload.into_iter().flat_map(|upload| {
         upload.selection().entries().iter().map(|entry| upload.directory().join(&entry.path))
     });

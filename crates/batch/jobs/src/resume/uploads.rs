@@ -14,11 +14,11 @@ use piecework_client::untyped::Failure;
 use piecework_content::{BlobStore, check_root};
 use piecework_snapshot::{
     Entry, Error, Kind, Patterns, Snapshot,
-    named_files::{FileState, MAX_SMALL_FILE_BYTES},
+    named_files::{FileState, MAX_SMALL_FILE_BYTES, SearchPath},
     relocation::Relocation,
 };
 
-use super::{changes::Changes, files::Naming};
+use super::files::Naming;
 use crate::{
     command::files::{read_patterns, read_relocation, write_relocation},
     limits::MAX_CONCURRENT_DOWNLOADS,
@@ -26,6 +26,7 @@ use crate::{
     results::collect::{CONFLICTS_DIRECTORY, FAILED_DIRECTORY, choose_directory, enters_git},
     submit::upload::Upload,
     sweep::Survey,
+    verdict::changes::Changes,
 };
 
 const ONLY_UNFINISHED: &str =
@@ -158,8 +159,9 @@ pub(super) struct UploadUse<'a> {
 
 /// Adds the differences between a new upload and that of the `earlier` Job, which has run `items`.
 ///
-/// A file that only some items name affects only those. It affects all if a glob matches it, or if
-/// it has changed and no finished item names it, because then they may have read it in another way.
+/// A file that only some items name affects only those. It affects all if a glob matches it, if
+/// another file mentions it, or if it has changed and no finished item names it, because then they
+/// may have read it in another way.
 pub(super) async fn compare(
     store: &dyn BlobStore,
     UploadUse { upload, named, lists, survey }: &UploadUse<'_>,
@@ -182,6 +184,23 @@ pub(super) async fn compare(
             named.keys().filter_map(|path| path.strip_prefix(upload.directory()).ok()?.to_str());
         let globs = words.filter(|word| word.contains(['*', '?', '[', '{']));
         Vec::from_iter(globs.filter_map(|glob| Patterns::new(&[glob.to_owned()]).ok()))
+    });
+    let mentioned = LazyCell::new(|| {
+        let search = SearchPath { directory: upload.directory().into(), ..SearchPath::default() };
+        let mut found = BTreeSet::new();
+        let mut pending = Vec::from_iter(named.iter().map(|(path, it)| (path.clone(), it.role)));
+        while let Some((file, role)) = pending.pop() {
+            for (path, role) in search.list_mentions(&file, role) {
+                let path = path.canonicalize().unwrap_or(path);
+                if path != file
+                    && path.starts_with(upload.directory())
+                    && found.insert(path.clone())
+                {
+                    pending.push((path, role));
+                }
+            }
+        }
+        found
     });
     let entries = snapshot.entries().iter().chain(upload.selection().entries());
     let files = entries.filter(|entry| entry.kind != Kind::Directory);
@@ -211,6 +230,7 @@ pub(super) async fn compare(
         let mut description = format!("{} {verb}", path.display());
         let affected = match named.get(&local) {
             Some(_) if globs.iter().any(|glob| glob.matches(path)) => items.clone(),
+            Some(_) if snapshot.find(path).is_some() && mentioned.contains(&local) => items.clone(),
             Some(naming) if is_only_for_unfinished(naming) => {
                 description += ONLY_UNFINISHED;
                 items.clone()

@@ -38,9 +38,7 @@ use crate::{
         fields::is_single_command,
         requests::list_typed,
     },
-    results::source::Patience,
     submit::request::SubmitRequest,
-    sweep::Sweep,
 };
 
 /// How long a submission to Kubernetes waits for the image's registry.
@@ -121,13 +119,13 @@ pub(crate) async fn pin_registry_tag(client: &ApiClient, job: &mut Job) {
 }
 
 /// Returns the main image of a command or a manifest, if its Pods can run different versions.
-fn find_movable_tag(job: &Job) -> Option<&str> {
+pub(crate) fn find_movable_tag(job: &Job) -> Option<&str> {
     let image = main_container(job).image.as_deref();
     image.filter(|image| !is_reserved(image) && !image.contains('@') && find_pin(job).is_none())
 }
 
 /// The indexes that succeeded with each version of an unpinned image.
-#[derive(Default, Clone)]
+#[derive(Default)]
 pub struct ImageVersions(BTreeMap<String, BTreeSet<u32>>);
 
 impl ImageVersions {
@@ -142,29 +140,6 @@ impl ImageVersions {
             // Nodes can know one digest under different repositories.
             self.0.entry(strip_repository(image).to_owned()).or_default().extend(attempt.index);
         }
-    }
-
-    /// Notes the results that `job` keeps from earlier runs, if it is the rerun of a manifest. Unlike
-    /// a command, a manifest gets the current version of its image.
-    ///
-    /// # Errors
-    ///
-    /// Fails if those runs cannot be read.
-    pub async fn add_kept(&mut self, client: &ApiClient, job: &Job) -> Result<(), Failure> {
-        if is_command(&job.metadata) || Continuation::from_job(job).number == 0 {
-            return Ok(());
-        }
-        let namespace = job.namespace().unwrap_or_default();
-        let sweep = Sweep::find(client, &namespace, &job.name_any()).await?;
-        let (_, parts) = sweep.read_parts().await?;
-        let mut rows = sweep.open_rows(&parts, Patience::Brief).await?;
-        for index in rows.list_indexes().iter() {
-            for (_, row) in rows.read(index).await? {
-                row.find_chosen().inspect(|entry| self.add(job, &entry.attempt));
-            }
-        }
-        rows.release().await;
-        Ok(())
     }
 
     /// Returns a warning that lists the items by version, if there are several.
@@ -191,7 +166,7 @@ fn find_exact(job: &Job) -> Option<&str> {
     find_pin(job).or(find_reference(job).filter(|reference| reference.contains('@')))
 }
 
-fn strip_repository(exact: &str) -> &str {
+pub(crate) fn strip_repository(exact: &str) -> &str {
     exact.rsplit('@').next().unwrap_or_default()
 }
 

@@ -22,7 +22,7 @@ use crate::{
         fields,
         manifest::{read_job, write_job},
     },
-    resume::{self, ResumePlan, Resumption, SharedFiles},
+    resume::{self, ResumePlan, Resumption},
     sweep::SweepBase,
 };
 
@@ -53,8 +53,6 @@ pub struct JobPlan {
     pub upload: Option<Upload>,
     /// Set if it was planned from the state of a sweep.
     pub(crate) base: Option<SweepBase>,
-    /// The files that must not be edited while it runs.
-    pub shared_files: SharedFiles,
     /// Set if it becomes the template of a CronJob.
     pub schedule: Option<Schedule>,
 }
@@ -159,8 +157,7 @@ impl JobPlan {
             policy: self.given.stale,
         };
         Ok(match Box::pin(resume::plan(client, request, command)).await? {
-            ResumePlan::Create(base, shared_files) => {
-                self.shared_files = shared_files;
+            ResumePlan::Create(base) => {
                 self.base = Some(*base);
                 None
             }

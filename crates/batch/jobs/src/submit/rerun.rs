@@ -4,9 +4,7 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::custom_owner::CustomOwner;
-use piecework_batch_api::{
-    attempts::is_command, files::UPLOAD_ANNOTATION, history::JobOutcome, items::ItemIndexes,
-};
+use piecework_batch_api::{attempts::is_command, files::UPLOAD_ANNOTATION, history::JobOutcome};
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use serde_json::Value;
@@ -16,26 +14,27 @@ use crate::{
         build::draw_name_suffix,
         caller::Caller,
         files::{mirror_output_directories, request_upload},
-        gang::uses_gang,
         host::runs_as,
         notice, passed_variables, references,
-        rerun::{Template, changes_command, check_indexes, rename},
+        rerun::{Template, changes_command, check_indexes, is_gang, rename},
         sources::{Grid, read_file, read_on_thread},
-        spec::CommandSpec,
+        spec::{CommandSpec, StalePolicy},
     },
     object::{
         access::{find_annotation, job_spec},
         authorship::find_other_user,
         fields::{reads_stdin, uses_upload},
+        manifest::read_job,
     },
     results::collect::collects_files,
-    resume::{Resumption, keep_results, record_config_maps},
+    resume::{Resumption, review_rerun},
     submit::{
         plan::{JobOrigin, JobPlan},
         request::SubmitRequest,
         upload::{Upload, abbreviate, reuse},
     },
-    sweep::{ItemList, ItemSelection, Sweep, SweepBase},
+    sweep::{ItemList, ItemSelection, Sweep, SweepBase, SweepRun},
+    verdict::record_settings,
 };
 
 /// What to run again, and with which changes.
@@ -92,8 +91,9 @@ fn find_risk(job: &Job, spec: &RerunSpec, request: &SubmitRequest) -> Option<&'s
     }
 }
 
-/// Builds a rerun, which will be created beside the `supplied` objects. Reports a note and returns
-/// `None` if no item is left. Call [`check_owner`] first.
+/// Builds a rerun, which will be created beside the `supplied` objects. A Job among them is the
+/// edited manifest, and takes the place of the recorded one. Reports a note and returns `None` if no
+/// item is left. Call [`check_owner`] first.
 ///
 /// # Errors
 ///
@@ -111,11 +111,21 @@ pub async fn plan(
     let changes = &spec.changes;
     let sources = changes.sources.clone();
     let grid = read_on_thread(move || Grid::load(&sources, &read_file)).await?;
-    let newest = &sweep.newest;
-    let mut items = sweep.read_list(newest).await?;
-    let first = sweep.read_chain().await?.pop().unwrap_or_else(|| newest.clone());
+    let edited = supplied.iter().find_map(|object| {
+        Some(SweepRun { job: read_job(object)?, manifest: object.clone(), ..sweep.newest.clone() })
+    });
+    let newest = edited.as_ref().unwrap_or(&sweep.newest);
+    let (mut items, first) = match &edited {
+        Some(run) => (ItemList::from_job(&run.job, ItemList::NEW), None),
+        None => (sweep.read_list(newest).await?, sweep.read_chain().await?.pop()),
+    };
+    let first = first.as_ref().unwrap_or(newest);
     let template = Template { newest: &newest.job, first: &first.job, items: &items };
-    let (origin, inputs, mut job) = template.derive(changes, grid, caller, draw_name_suffix())?;
+    let (mut origin, inputs, mut job) =
+        template.derive(changes, grid, caller, draw_name_suffix())?;
+    if edited.is_some() {
+        origin = JobOrigin::Manifest;
+    }
     if let Some(command) = &changes.policies.on_failure {
         let caller = caller.ok_or_else(|| {
             let name = sweep.name();
@@ -127,30 +137,27 @@ pub async fn plan(
         items = ItemList::from_inputs(&job, &inputs);
     }
     if request.is_ephemeral_server {
-        record_config_maps(&mut job, supplied);
+        record_settings(&mut job, supplied);
     }
-    let replaced = match &spec.selection {
-        ItemSelection::All => None,
-        ItemSelection::Unsuccessful => Some(ItemIndexes::default()),
-        ItemSelection::Indexes(indexes) => {
-            check_indexes(&job, sweep.name(), indexes)?;
-            Some(indexes.clone())
-        }
-    };
+    let mut selection = spec.selection.clone();
+    if let ItemSelection::Indexes(indexes) = &selection {
+        check_indexes(&job, sweep.name(), indexes)?;
+    }
     // The snapshot must serve all items, because later reruns use it too.
     let mut upload = match changes.upload.clone() {
         Some(directory) => Some(scan(directory, &mut job, inputs.clone(), caller.cloned()).await?),
         None => None,
     };
-    if let Some(replaced) = replaced
-        && changes.name.is_none()
-    {
+    let mut replaceable = Vec::new();
+    if changes.name.is_none() {
         let (job, sources, upload) = (&mut job, &changes.sources, upload.as_mut());
-        let rerun = Resumption { job, inputs: &inputs, sources, upload, policy: None };
+        let rerun = Resumption { job, inputs: &inputs, sources, upload, policy: changes.stale };
         let image = changes.image.as_deref();
-        Box::pin(keep_results(sweep, request, rerun, items.clone(), &replaced, image)).await?;
+        let review =
+            review_rerun(sweep, request, rerun, items.clone(), &mut selection, image, supplied);
+        replaceable = Box::pin(review).await?;
     }
-    let remainder = sweep.select(&mut job, &mut items, &spec.selection).await?;
+    let remainder = sweep.select(&mut job, &mut items, &selection).await?;
 
     if job_spec(&job).completions == Some(0) {
         let name = sweep.name();
@@ -166,14 +173,15 @@ pub async fn plan(
     crate::submit::image::choose_for_rerun(client, &mut job, changes.image.as_deref())?;
     let base = SweepBase {
         name: sweep.name().to_owned(),
-        newest: Some(newest.clone()),
+        newest: Some(sweep.newest.clone()),
+        replaceable,
         ..SweepBase::default()
     };
     let mut plan = JobPlan {
         job,
         inputs,
         origin,
-        manifest: if origin == JobOrigin::Copy { newest.manifest.clone() } else { Value::Null },
+        manifest: if origin == JobOrigin::Options { Value::Null } else { newest.manifest.clone() },
         given: changes.clone(),
         upload,
         base: Some(base),
@@ -254,14 +262,13 @@ fn check(sweep: &Sweep, spec: &RerunSpec) -> Result<(), Failure> {
 }
 
 /// Returns whether a rerun that has no items to run must still be created, because it changes the
-/// sweep's outcome or the options that a later `--resume` compares.
+/// sweep's outcome, its verdict or the options that a later `--resume` compares.
 fn is_worth_recording(sweep: &Sweep, job: &Job, changes: &CommandSpec) -> bool {
     let has_news = sweep.status().outcome != JobOutcome::Complete
         || changes_command(&sweep.newest.job, changes)
         || changes.execution.list_variables().next().is_some();
-    has_news
+    let can_be_resumed = sweep.reader.history.is_some() && is_command(&job.metadata);
+    (changes.stale == Some(StalePolicy::Keep) || (has_news && can_be_resumed))
         && changes.name.is_none()
-        && sweep.reader.history.is_some()
-        && is_command(&job.metadata)
-        && !uses_gang(job)
+        && !is_gang(job)
 }

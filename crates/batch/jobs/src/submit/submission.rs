@@ -48,9 +48,9 @@ use crate::{
         collect::{CONFLICTS_DIRECTORY, collects_files},
         source::Patience,
     },
-    resume,
     suggestion::suggest,
     sweep::SweepRun,
+    verdict,
 };
 
 /// Creates Jobs, and remembers what must be removed if that fails halfway.
@@ -204,12 +204,9 @@ impl<'a> Submission<'a> {
             Some(upload) => upload.send(client, job, caller, reporter).await?,
             None => check_stored(client, job).await?,
         }
-        // Only a name can be resumed, and a resume has recorded this when it was planned.
-        if let Some(caller) = caller
-            && (given.name.is_some() || continues)
-            && !(given.resume || is_scheduled)
-        {
-            resume::record(client, &request.namespace, job, caller).await?;
+        // A resume has recorded this when it was planned.
+        if let Some(caller) = caller.filter(|_| !given.resume) {
+            verdict::record(client, &request.namespace, job, caller).await?;
         }
         if is_built && !(continues || is_scheduled || is_temporary) {
             self.predecessor =

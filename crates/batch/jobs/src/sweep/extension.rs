@@ -75,8 +75,11 @@ impl Survey {
         self.parts.iter().zip(&self.summaries)
     }
 
-    /// Gives each success an index of its own, for a Job without indexes whose completions add up.
-    pub fn number_completions(&mut self) {
+    /// Gives each success an index of its own, if `job` has none and its completions add up.
+    pub fn number_completions(&mut self, job: &Job) {
+        if !ItemRules::new(job.clone(), false).counts_pods {
+            return;
+        }
         let mut total = 0;
         for part in &mut self.parts {
             let own = job_status(&part.run.job).succeeded.unwrap_or(0).unsigned_abs();
@@ -211,6 +214,34 @@ impl Sweep {
             )));
         }
         self.separate_indexes(job, items).await?;
+        let survey = self.survey_records(job, items, has_files).await?;
+        let oldest = survey.parts.last().map(|part| &part.run.continuation);
+        if !self.implies_successes(items) && oldest.is_some_and(|run| run.previous.is_some()) {
+            self.reader.client.warn_once(&format!(
+                "the record of an earlier run of job/{} is gone, so its items count as \
+                 not done",
+                self.name()
+            ));
+        }
+        Ok(survey)
+    }
+
+    /// Returns whether the newest run shows that all other `items` have succeeded, even if their
+    /// records are gone. Results in a bucket expire, and must then be computed again.
+    fn implies_successes(&self, items: &ItemList) -> bool {
+        let SweepRun { job, continuation, .. } = &self.newest;
+        items.number == continuation.list
+            && continuation.has_only_successes()
+            && find_bucket(job).is_none()
+    }
+
+    /// Like [`Self::survey`], for a `job` that already belongs to the sweep.
+    pub(crate) async fn survey_records(
+        &self,
+        job: &Job,
+        items: &mut ItemList,
+        has_files: bool,
+    ) -> Result<Survey, Failure> {
         let parts = self.divide(items).await?;
         let mut summaries = Vec::new();
         let mut succeeded = Vec::new();
@@ -230,22 +261,9 @@ impl Sweep {
             failed.extend(part.select(&ItemIndexes::failed(earlier)).iter());
             summaries.push(summary);
         }
-        let newest = &self.newest;
-        // Results in a bucket expire, and must then be computed again.
-        let can_expire = find_bucket(&newest.job).is_some();
-        if items.number == newest.continuation.list
-            && newest.continuation.has_only_successes()
-            && !can_expire
-        {
-            // This is known even if their records are gone.
-            let own = ItemList::from_job(&newest.job, items.number).indexes;
+        if self.implies_successes(items) {
+            let own = ItemList::from_job(&self.newest.job, items.number).indexes;
             succeeded.extend(items.indexes.difference(&own).iter());
-        } else if parts.last().is_some_and(|oldest| oldest.run.continuation.previous.is_some()) {
-            self.reader.client.warn_once(&format!(
-                "the record of an earlier run of job/{} is gone, so its items count as \
-                 not done",
-                self.name()
-            ));
         }
         let [succeeded, whole, failed] = [succeeded, whole, failed].map(ItemIndexes::from_iter);
         Ok(Survey { parts, summaries, succeeded, whole, failed })

@@ -53,7 +53,7 @@ impl ItemList {
     }
 
     /// Pairs the index of each item with its index in `earlier`. Repeated values pair in order.
-    pub(super) fn pair_with(&self, earlier: &Self) -> Vec<(u32, u32)> {
+    pub(crate) fn pair_with(&self, earlier: &Self) -> Vec<(u32, u32)> {
         let mut indexes = HashMap::<_, VecDeque<u32>>::new();
         for (index, values) in earlier.iter_values() {
             indexes.entry(values).or_default().push_back(index);

@@ -18,7 +18,7 @@ use crate::output::list::{GAP, Layout};
 /// The digits of a fraction in a terminal, as with `%g`.
 const SIGNIFICANT_DIGITS: usize = 6;
 /// The parameters follow the first column, and the fields the last.
-const BUILT_IN: [&str; 14] = [
+const BUILT_IN: [&str; 16] = [
     "index",
     "state",
     "reason",
@@ -31,6 +31,8 @@ const BUILT_IN: [&str; 14] = [
     "peakMemoryBytes",
     "run",
     "command",
+    "version",
+    "finishedAt",
     "outputEncoding",
     "output",
 ];
@@ -67,6 +69,8 @@ pub(super) async fn describe_item(reader: &mut ResultReader, item: &ItemResult) 
         json!(attempt.peak_memory_bytes),
         json!(run.map(|run| run.job.name_any())),
         json!(run.and_then(|run| run.command_line())),
+        json!(reader.describe_version(item)),
+        json!(item.attempt().map(|attempt| format!("{:.0}", attempt.finished_at))),
     ]);
     cells
 }
@@ -139,7 +143,8 @@ impl Columns {
     pub fn fit(&self, sorted: usize) -> (Vec<usize>, Vec<usize>) {
         let mut wanted = Vec::from_iter(0..=self.find("state").unwrap_or(0));
         wanted.extend(self.output + usize::from(!self.fields.is_empty())..self.names.len());
-        wanted.extend(["reason", "seconds"].into_iter().filter_map(|name| self.find(name)));
+        let details = ["reason", "seconds", "version", "finishedAt"];
+        wanted.extend(details.into_iter().filter_map(|name| self.find(name)));
         wanted.retain(|&column| self.widths[column] > 0);
         if !wanted.contains(&sorted) {
             wanted.push(sorted);

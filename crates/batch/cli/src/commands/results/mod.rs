@@ -18,6 +18,7 @@ use piecework_jobs::{
         source::Patience,
     },
     scheduled_runs::{check_argument, resolve_to_job},
+    verdict::judge,
 };
 use piecework_logs::Stream;
 
@@ -64,7 +65,7 @@ pub struct ResultsOptions {
 /// # Errors
 ///
 /// Returns [`Failure::Incomplete`], after printing what exists, unless every item has a whole
-/// result. Also fails if the Job does not exist, or if a request or a write fails.
+/// result. Also fails then if a result is stale, and earlier if the Job does not exist, or if a request or a write fails.
 pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), Failure> {
     let terminal = &context.terminal;
     let namespace = resolve_namespace(context, &options.scope);
@@ -130,6 +131,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
         }
     }
     printer.flush()?;
+    let verdict = Box::pin(judge(&reader.sweep)).await;
     reader.release().await;
     spinner.iter().for_each(|bar| bar.finish_and_clear());
     if let Some(table) = table {
@@ -139,18 +141,21 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
         let items = count(items_with_strays, "item");
         context.client.warn(&format!("{items} left files behind\n  {}", neutralize(&first)));
     }
-    let Some(downloader) = downloader else {
-        if has_files {
+    match &downloader {
+        Some(downloader) => terminal.write_stderr_line(&downloader.summarize()),
+        None if has_files => {
             terminal.write_stderr_line("this Job collects files; add --dir DIR to download them");
         }
-        return reader.finish();
-    };
-    terminal.write_stderr_line(&downloader.summarize());
-    match (downloader.ensure_whole(), reader.finish()) {
-        (Err(files), Err(output)) => {
-            terminal.write_stderr_line(&files.to_message());
-            Err(output)
-        }
-        (files, output) => files.and(output),
+        None => {}
     }
+    // Missing results decide the exit code, so they come last.
+    let checks = [
+        verdict.and_then(|verdict| verdict.ensure_current()),
+        downloader.map_or(Ok(()), |downloader| downloader.ensure_whole()),
+        reader.finish(),
+    ];
+    let mut failures = Vec::from_iter(checks.into_iter().filter_map(Result::err));
+    let last = failures.pop();
+    failures.iter().for_each(|failure| terminal.write_stderr_line(&failure.to_message()));
+    last.map_or(Ok(()), Err)
 }

@@ -15,6 +15,7 @@ use piecework_jobs::{
     scheduled_runs::{self, Named, check_argument},
     state::why,
     submit::service_pods::ALL_SERVICES,
+    verdict::{Verdict, judge_job},
 };
 use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};
@@ -61,7 +62,8 @@ pub async fn why(context: &Context, options: WhyOptions) -> Result<(), Failure> 
     let (text, object) = match &named {
         Named::Job(name) => {
             let snapshot = read_job(context, namespace, name, &arguments).await?;
-            add_command_line(render_job(&snapshot), line::format_job(&snapshot.job, &arguments))
+            let explanation = judge_and_render(context, &snapshot).await;
+            add_command_line(explanation, line::format_job(&snapshot.job, &arguments))
         }
         Named::Schedule(name) => render_cron_job(context, namespace, name, &arguments).await?,
     };
@@ -109,6 +111,21 @@ pub async fn report_unsuccessful(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Like [`render_job`], and adds the verdict on the results.
+async fn judge_and_render(context: &Context, snapshot: &JobSnapshot) -> (String, Value) {
+    let (mut text, mut object) = render_job(snapshot);
+    let verdict = judge_job(&context.client, &snapshot.job).await.unwrap_or_else(|failure| {
+        context.client.warn(&format!("cannot check whether the results are current: {failure}"));
+        Verdict::default()
+    });
+    // The explanation names the output that is gone.
+    if let Err(doubt) = verdict.ensure_current() {
+        text.extend(doubt.to_string().lines().map(|line| format!("  {line}\n")));
+    }
+    object["verdict"] = json!(verdict);
+    (text, object)
+}
+
 /// Returns the explanation as text and as JSON.
 pub fn render_job(snapshot: &JobSnapshot) -> (String, Value) {
     let explanation = explain(snapshot);
@@ -141,7 +158,8 @@ async fn render_cron_job(
             context.client.report(&format!(
                 "cronjob/{name} is deleted or its server is stopped. This was its last run:"
             ));
-            return Ok(render_job(&read_job(context, namespace, run, arguments).await?));
+            let snapshot = read_job(context, namespace, run, arguments).await?;
+            return Ok(judge_and_render(context, &snapshot).await);
         }
         (gathered, _) => gathered?,
     };
@@ -158,7 +176,7 @@ async fn render_cron_job(
     let explanation = snapshot.explain(zone, job.as_ref().map(explain));
     let mut object = json!(explanation);
     if let Some(job) = &job {
-        object["job"] = render_job(job).1;
+        object["job"] = judge_and_render(context, job).await.1;
     }
     let line = line::format_schedule(&snapshot.cron_job, arguments);
     Ok(add_command_line((explanation.to_string(), object), line))

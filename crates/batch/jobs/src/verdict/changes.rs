@@ -11,28 +11,49 @@ const ACCEPTANCE_GROUPS: u32 = 1024;
 const MAX_LISTED_CHANGES: usize = 8;
 
 /// Returns 32 bits that stand for `text`.
-pub(super) fn compute_digest(text: &str) -> u32 {
+pub(crate) fn compute_digest(text: &str) -> u32 {
     u32::from_str_radix(&Digest::of(text.as_bytes()).hex()[..8], 16).unwrap_or_default()
 }
 
 /// How many results the user has kept, by the digest of their changes.
-pub(super) type Acceptance = BTreeMap<u32, usize>;
+pub(crate) type Acceptance = BTreeMap<u32, usize>;
 
 /// The items that each change affects, by its description and its evidence.
-#[derive(Default)]
-pub(super) struct Changes(BTreeMap<(String, String), Vec<u32>>);
+#[derive(Clone, Default)]
+pub(crate) struct Changes(BTreeMap<(String, String), Vec<u32>>);
 
 impl Changes {
     /// Adds a change. `evidence` must differ after any further change of the same thing.
-    pub fn add(&mut self, description: String, evidence: String, items: impl Iterator<Item = u32>) {
+    pub fn add(
+        &mut self,
+        description: String,
+        evidence: String,
+        items: impl IntoIterator<Item = u32>,
+    ) {
         let items = Vec::from_iter(items);
         if !items.is_empty() {
             self.0.entry((description, evidence)).or_default().extend(items);
         }
     }
 
-    pub fn remove(&mut self, description: &str) {
-        self.0.retain(|(other, _), _| other != description);
+    /// Adds all changes of `other`.
+    pub fn merge(&mut self, other: Self) {
+        for ((description, evidence), items) in other.0 {
+            self.add(description, evidence, items);
+        }
+    }
+
+    /// Forgets what affects other items than `kept`.
+    pub fn retain(&mut self, kept: &ItemIndexes) {
+        self.0.retain(|_, items| {
+            items.retain(|index| kept.contains(*index));
+            !items.is_empty()
+        });
+    }
+
+    /// Returns a digest that differs after any further change.
+    pub fn compute_digest(&self) -> u32 {
+        compute_digest(&format!("{:?}", self.0.keys()))
     }
 
     /// Removes the changes that are `accepted`, or all with `None`, and returns their acceptance.
@@ -63,25 +84,30 @@ impl Changes {
         self.0.values().flatten().copied().collect()
     }
 
-    /// Lists the changes on indented lines, starting with those that affect the most items.
+    /// Lists the changes on indented lines.
     pub fn describe(&self) -> String {
+        let indent = |reason: String| format!("\n  {}", reason.replace('\n', "\n    "));
+        self.list_reasons().into_iter().map(indent).collect()
+    }
+
+    /// Describes the changes that affect the most items.
+    pub fn list_reasons(&self) -> Vec<String> {
         let mut merged = BTreeMap::<&str, BTreeSet<u32>>::new();
         for ((description, _), items) in &self.0 {
             merged.entry(description).or_default().extend(items);
         }
         let mut sorted = Vec::from_iter(merged);
         sorted.sort_by_key(|(_, items)| std::cmp::Reverse(items.len()));
-        let mut text = String::new();
+        let mut reasons = Vec::new();
         for (description, items) in sorted.iter().take(MAX_LISTED_CHANGES) {
-            let mut lines = description.lines().map(neutralize);
-            let items = count(items.len() as u64, "item");
-            text += &format!("\n  {} ({items})", lines.next().unwrap_or_default());
-            text.extend(lines.map(|line| format!("\n    {line}")));
+            let mut lines = Vec::from_iter(description.lines().map(neutralize));
+            lines[0] += &format!(" ({})", count(items.len() as u64, "item"));
+            reasons.push(lines.join("\n"));
         }
         if sorted.len() > MAX_LISTED_CHANGES {
-            text += &format!("\n  and {} more", sorted.len() - MAX_LISTED_CHANGES);
+            reasons.push(format!("and {} more", sorted.len() - MAX_LISTED_CHANGES));
         }
-        text
+        reasons
     }
 }
 
@@ -92,7 +118,7 @@ mod tests {
     fn build(changes: &[(&str, &str, u32)]) -> Changes {
         let mut all = Changes::default();
         for (description, evidence, item) in changes {
-            all.add(description.to_string(), evidence.to_string(), [*item].into_iter());
+            all.add(description.to_string(), evidence.to_string(), [*item]);
         }
         all
     }

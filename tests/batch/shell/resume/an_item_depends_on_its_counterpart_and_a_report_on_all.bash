@@ -1,0 +1,30 @@
+trap 'piecework server --stop' EXIT
+step() { piecework submit --host --resume --shell --name "$@"; }
+one() { step one --each-line list -- 'echo one {} >> ~/ran; echo {} > {}.mid'; }
+two() { step two --after one "$@" --each-line list -- 'echo two {} >> ~/ran; cp {}.mid {}.out'; }
+three() { step three --after two "$@" -- 'cat *.out | xargs'; }
+printf '%s\n' a b > list
+one; two; three
+piecework wait one two three
+
+: > ~/ran
+printf '%s\n' c b a > list
+one
+piecework wait one
+for name in two three; do exits 2 piecework wait $name; done
+grep 'job/two has stale results' err
+exits 2 three
+two
+exits 2 three
+grep 'job/two has changed' err
+three --stale rerun
+piecework wait one two three
+piecework results three | equals 'a b c'
+xargs < ~/ran | equals 'one c two c'
+
+piecework rerun one --index 1
+exits 2 two
+grep 'job/one has changed (1 item)' err
+exits 2 piecework results three
+two --stale keep
+piecework wait one two three
