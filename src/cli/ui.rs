@@ -5,8 +5,8 @@ use piecework_cli::{ServerFlags, options::Scope};
 use piecework_jobs::scheduled_runs::check_argument;
 
 const EXAMPLES: &str = "\
-Without a server, the dashboard shows the history of earlier runs. A link signs in one browser;
-press Enter for another.
+Your personal server starts if needed. While a server is stopped, the dashboard shows its history.
+A link signs in one browser; press Enter for another.
 
 Examples:
   piecework ui

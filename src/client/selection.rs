@@ -128,10 +128,12 @@ impl Selection {
                 // A mistyped option must not turn some other directory into a data directory.
                 let may_create = (is_default || is_submission) && personal::is_unused(&path);
                 let argument = quote(&path.to_string_lossy()).to_string();
+                // Once `piecework server` has used a directory, no command starts its server.
+                let flag = if personal::is_unused(&path) { " --start" } else { "" };
                 ensure!(
                     may_create || personal::exists(&path)?,
-                    "no server is running for {}: start one with `piecework server --data-dir \
-                     {argument}`, or choose another with --kubeconfig or --context",
+                    "no server is running for {}: start one with `piecework server{flag} \
+                     --data-dir {argument}`, or choose another with --kubeconfig or --context",
                     path.display()
                 );
                 if is_default { launch::prepare_default_directory()? } else { path }

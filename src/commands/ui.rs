@@ -1,5 +1,10 @@
 //! `piecework ui`: chooses what the dashboard shows, and serves it.
 
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
 use futures::{StreamExt, future::OptionFuture};
 use piecework_cli::{JobAccess, JobQuery, terminal::Terminal};
 use piecework_client::{
@@ -15,18 +20,19 @@ use crate::{
     cli::ui::UiOptions,
     client::{
         job_location::locate,
-        namespace, print_note,
+        local_jobs::LocalHistory,
+        namespace, offline, print_note,
         run_location::{self, find_run, list_runs},
-        selection::{Connection, Selection},
+        selection::{Connection, Selection, select_directory},
     },
     dashboard::{self, LinkPrinter, format_job_page},
     data_dir::live_run::LiveRun,
-    personal::{
-        launch::Purpose,
-        record::{ServerState, read_state},
-    },
+    personal::{launch::Purpose, record::ServerRecord},
     process::{browser::BrowserLauncher, signals},
 };
+
+/// How often a dashboard without a server looks for one.
+const SERVER_POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// Serves the dashboard until the process is interrupted, or the run that it shows has ended.
 ///
@@ -42,30 +48,42 @@ pub async fn execute(
     let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
     namespace::infer(&options.server, &query, &mut options.scope).await?;
     let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
-    let Source { client, mode, server, run } = Source::choose(&options, &query).await?;
+    let source = Source::choose(&options, &query).await?;
+    let client = &source.client;
     let namespace = options.scope.namespace.as_deref();
     let default_namespace = namespace.unwrap_or(client.default_namespace()).to_owned();
     let page = match (&options.job, namespace) {
         (Some(job), _) => {
-            let job = find_job(&client, &default_namespace, job).await.map_err(RunError::from)?;
+            let job = find_job(client, &default_namespace, job).await.map_err(RunError::from)?;
             format_job_page(&default_namespace, &job)
         }
         (None, Some(namespace)) => format!("/?namespace={}", escape(namespace)),
         (None, None) => "/".to_owned(),
     };
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
-    let gateway =
-        Gateway::new(client, mode, server, default_namespace, options.server.to_arguments());
-    let dashboard = dashboard::start(gateway.with_caller(caller), options.dashboard.port).await?;
+    let build_gateway = |Source { client, mode, server, .. }: &Source| {
+        let flags = options.server.to_arguments();
+        Gateway::new(client.clone(), *mode, server.clone(), default_namespace.clone(), flags)
+            .with_caller(caller.clone())
+    };
+    let dashboard = dashboard::start(build_gateway(&source), options.dashboard.port).await?;
     print_note("Serving the dashboard. Press Enter for a new one-time link, or Ctrl-C to stop.");
     let print = |link: &str| drop(Terminal::standard().write_line(link));
-    let links = LinkPrinter { dashboard, page, print };
+    let links = LinkPrinter { dashboard: dashboard.clone(), page, print };
     links.open_or_print(browser);
     links.print_on_enter();
+    let follow_server = async {
+        if let Some(path) = &source.awaited_directory {
+            dashboard.set_gateway(build_gateway(&Source::wait_for_server(path).await));
+            print_note("The server is running now, and the dashboard shows it.");
+        }
+        std::future::pending().await
+    };
     tokio::select! {
         biased;
         _ = interrupts.next() => {}
-        Some(()) = OptionFuture::from(run.as_ref().map(LiveRun::wait_for_end)) => {
+        () = follow_server => {}
+        Some(()) = OptionFuture::from(source.run.as_ref().map(LiveRun::wait_for_end)) => {
             print_note("The run has ended. Start `piecework ui` again to see the history.");
         }
     }
@@ -92,6 +110,8 @@ struct Source {
     mode: Mode,
     server: String,
     run: Option<LiveRun>,
+    /// The data directory whose history is shown until its server runs.
+    awaited_directory: Option<PathBuf>,
 }
 
 impl Source {
@@ -102,27 +122,49 @@ impl Source {
             run.release();
             let client = run_location::connect(&run).await?;
             let server = "piecework run".into();
-            return Ok(Self { client, mode: Mode::Run, server, run: Some(run) });
+            return Ok(Self {
+                client,
+                mode: Mode::Run,
+                server,
+                run: Some(run),
+                awaited_directory: None,
+            });
         }
         let selection = locate(&options.server, query).await?;
         if query.jobs.is_empty() && !list_runs(&options.server).is_empty() {
             print_note("To watch a `piecework run` in progress, use `piecework ui JOB`.");
         }
-        let Connection { client, server, data_dir, .. } = match &selection {
-            // The dashboard needs the server to submit and rerun.
-            Selection::Directory { path, .. } if read_state(path)? == Some(ServerState::Idle) => {
-                selection.connect_to_server(Purpose::Use).await?
-            }
-            _ => selection.connect_to_history().await?,
+        let directory = selection.data_dir().map(PathBuf::from);
+        // The dashboard needs a server to submit and rerun.
+        let error = match selection.connect_to_server(Purpose::Use).await {
+            Ok(connection) => return Ok(Self::from_connection(connection)),
+            Err(error) => error,
         };
-        let (mode, server) = match (server, data_dir) {
-            (Some(server), _) => (Mode::Server, server.url),
-            (None, path) => {
-                let path = path.unwrap_or_default().display().to_string();
-                print_note(&format!("This shows the Job history in {path}, without a server."));
-                (Mode::History, path)
-            }
+        let Some(path) = directory.filter(|path| LocalHistory::open(path).is_some()) else {
+            return Err(error);
         };
-        Ok(Self { client, mode, server, run: None })
+        let server = format!("{error:#}");
+        print_note(&format!("This shows only the Job history in {}: {server}", path.display()));
+        let client = offline::serve_history(&path).await?;
+        Ok(Self { client, mode: Mode::History, server, run: None, awaited_directory: Some(path) })
+    }
+
+    /// Uses the server's label, because its URL can change with each start.
+    fn from_connection(Connection { client, server, .. }: Connection) -> Self {
+        let server = server.map(|server| server.label).unwrap_or_default();
+        Self { client, mode: Mode::Server, server, run: None, awaited_directory: None }
+    }
+
+    async fn wait_for_server(path: &Path) -> Self {
+        loop {
+            if let Ok(Some(_)) = ServerRecord::read_running(path)
+                && let Ok(server @ Selection::Server(_)) =
+                    select_directory(path.into(), false).await
+                && let Ok(connection) = server.connect_to_server(Purpose::Use).await
+            {
+                return Self::from_connection(connection);
+            }
+            tokio::time::sleep(SERVER_POLL_PERIOD).await;
+        }
     }
 }

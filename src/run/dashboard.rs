@@ -35,7 +35,7 @@ impl RunDashboard {
     ) -> u8 {
         let mode = if request.submit.is_ephemeral_server { Mode::Run } else { Mode::Server };
         let server =
-            request.submit.server.clone().map_or("piecework run".into(), |server| server.url);
+            request.submit.server.clone().map_or("piecework run".into(), |server| server.label);
         let flags = request.server_flags.to_arguments();
         let gateway =
             Gateway::new(client.clone(), mode, server, request.submit.namespace.clone(), flags);

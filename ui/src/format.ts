@@ -81,10 +81,11 @@ const dateTime = new Intl.DateTimeFormat("en-US", {
 /** The date and time in the browser's time zone. */
 export const formatTime = (time: string): string => dateTime.format(new Date(time));
 
-/** Formats like `Fri, Jan 1, 02:30 GMT+9`. Uses UTC if the browser does not know the time zone. */
+/** Formats like `Fri, Jan 1, 2027, 02:30 GMT+9`. Uses UTC if the browser does not know the time zone. */
 export function createZonedFormat(timeZone: string): Intl.DateTimeFormat {
   const options = {
     weekday: "short",
+    year: "numeric",
     month: "short",
     day: "numeric",
     hour: "2-digit",

@@ -62,6 +62,5 @@ export function startRouter(): void {
   });
 }
 
-/** The page of a listed Job. It needs the UID if a later Job may have taken the name. */
-export const jobRowUrl = (job: JobRow) =>
-  jobUrl(job.namespace, job.archived || job.runNumber > 0 ? job.uid : job.name);
+/** The page of a listed Job. A name could mean a later Job, or that of another directory. */
+export const jobRowUrl = (job: JobRow) => jobUrl(job.namespace, job.uid);

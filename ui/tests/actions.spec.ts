@@ -153,9 +153,27 @@ test("acts on the selected Jobs that are shown", async ({ page, open, server, na
   await expect(link(page, "blue")).toBeHidden();
   await button(page, "Suspend").click();
   await confirm(page, "Suspend 2 Jobs");
-  await expect(page.getByText("Done for 2 Jobs")).toBeVisible();
+  await expect(page.getByText("job/red-2 suspended")).toBeVisible();
   const suspended = await server.run(
     `get jobs -n ${namespace} -o jsonpath={.items[*].spec.suspend}`,
   );
   expect(suspended).toBe("false true true false");
+});
+
+test("cancels a rerun that began while the dialog was open", async ({
+  page,
+  open,
+  server,
+  namespace,
+}) => {
+  await server.runScript(`submit -n ${namespace} --name late --cpus 2000`, "true");
+  await open(`/?namespace=${namespace}`);
+  await page.getByRole("checkbox", { name: "Select late" }).check();
+  await button(page, "Cancel").click();
+  await server.run(`cancel -n ${namespace} late`);
+  await server.run(`wait -n ${namespace} job/late --for condition=Failed`);
+  await server.run(`rerun -n ${namespace} late --detach`);
+  await confirm(page, "Cancel Job");
+  await expect(page.getByText("job/late cancelled")).toBeVisible();
+  await expect(row(page, "late")).toContainText(/2 runs.*Cancelled/);
 });

@@ -42,6 +42,8 @@ test("pages and searches items, and opens the log of one", async ({ page, open }
   await expect(row(page, "Item 8")).toContainText(/batch-8.csv.*Succeeded.*MiB/);
   await button(results, "Next").click();
   await expect(results.getByRole("link").first()).toHaveText("20");
+  await results.getByRole("searchbox").fill("exit code 3");
+  await expect(results.getByRole("link")).toHaveText(["5", "17", "29"]);
   await results.getByRole("searchbox").fill("failed batch-1");
   await expect(results.getByRole("link")).toHaveText(["11", "17"]);
   await button(results, "Peak memory").click();

@@ -29,7 +29,7 @@ test("reconnects after a server restart", async ({ page, installation, startGate
   await expect(notices).toHaveCount(0);
 });
 
-test("shows earlier runs without a server", async ({ page, installation, startGateway }) => {
+test("shows earlier runs until a server starts", async ({ page, installation, startGateway }) => {
   const run = installation.runScript("run --name earlier", "echo disk is full; exit 7");
   await expect(run).rejects.toMatchObject({ code: 1 });
   await signIn(page, startGateway("--data-dir", installation.directory));
@@ -46,6 +46,22 @@ test("shows earlier runs without a server", async ({ page, installation, startGa
   await expect(explanation(page)).toContainText(`--data-dir ${installation.directory}`);
   await link(page, "Open log").click();
   await expect(page.getByRole("log")).toHaveText("disk is full");
+
+  await installation.startServer();
+  await expect(link(page, "Submit")).toBeVisible();
+  await expect(page.getByRole("log")).toHaveText("disk is full");
+});
+
+test("says how to come back after its command has ended", async ({
+  page,
+  server,
+  startGateway,
+}) => {
+  const gateway = startGateway("--data-dir", server.directory);
+  await signIn(page, gateway);
+  await expect(link(page, "sweep")).toBeVisible();
+  await gateway.stop();
+  await expect(page.getByText("run `piecework ui` and open its link")).toBeVisible();
 });
 
 test("run --ui shows a run until it ends", async ({ page, installation, gate }) => {

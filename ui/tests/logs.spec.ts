@@ -76,3 +76,12 @@ test("saves a collected file without opening it", async ({ page, open, server, n
   expect(download.suggestedFilename()).toBe("a.html");
   expect(readFileSync(await download.path(), "utf8")).toBe("<h1>result</h1>\n");
 });
+
+test("numbers the end of a long log from its start", async ({ page, open, server, namespace }) => {
+  await server.runScript(`submit -n ${namespace} --name long`, "seq 250000");
+  await server.run(`wait -n ${namespace} long`);
+  await open(`/jobs/${namespace}/long/logs`);
+  await expect(page.locator("[data-number='250000']")).toHaveText("250000");
+  await expect(page.getByText("250,000 lines")).toBeVisible();
+  await expect(page.getByText("Only the last 200,000 lines")).toBeVisible();
+});

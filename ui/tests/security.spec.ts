@@ -13,6 +13,7 @@ test("a link signs in one browser @smoke", async ({ page, browser, gateway }) =>
   const stranger = await browser.newPage();
   await stranger.goto(url);
   await expect(heading(stranger, "You are not signed in")).toBeVisible();
+  await expect(stranger.getByText("press Enter in the terminal")).toBeVisible();
   await stranger.close();
 
   await page.reload();
@@ -41,7 +42,7 @@ test("a read-only user sees one namespace and cannot act", async ({
   const { authorization = "" } = await (await sessionRequest).allHeaders();
   const status = await page.evaluate(async (authorization) => {
     const headers = { authorization, "content-type": "application/json" };
-    const path = "/ui/api/namespaces/default/jobs/train/delete";
+    const path = `/ui/api/namespaces/default/jobs/${location.pathname.split("/").at(-1)}/delete`;
     return (await fetch(path, { method: "POST", headers, body: "{}" })).status;
   }, authorization);
   expect(status).toBe(403);

@@ -3,7 +3,7 @@ import { expect } from "@playwright/test";
 import { expectAccessibleLayouts } from "./support/accessibility";
 import { signIn, test } from "./support/fixtures";
 import { button, heading, link, region, row } from "./support/locators";
-import { runPiecework } from "./support/process";
+import { BackgroundProcess, runPiecework } from "./support/process";
 
 const FIT = `echo fitting $0 $1; v=$0; [ $0$1 != 1rbf ] || v=NaN; printf '\\173"loss": %s\\175\\n' $v`;
 
@@ -37,25 +37,50 @@ test("shows an extended sweep as one Job with all its results", async ({
 
   await link(results, "Item 5").click();
   await expect(page.getByRole("log")).toContainText("fitting 1 rbf");
+  await expect(heading(page, "Item 5")).toBeVisible();
+  // The first run knew this item as item 0.
+  await page.getByRole("spinbutton", { name: "Item index" }).fill("2");
+  await expect(page.getByRole("log")).toContainText("fitting 0.01 linear");
+  await page.getByRole("spinbutton", { name: "Item index" }).fill("-1");
+  await expect(heading(page, "There is no item -1")).toBeVisible();
+
   await page.goBack();
+  await expect(plot.getByRole("img")).toHaveAccessibleName(/against kernel$/);
+  await expect(results.getByRole("columnheader", { name: "loss" })).toHaveAttribute(
+    "aria-sort",
+    "descending",
+  );
+  await results.getByRole("searchbox").fill("loss=0.01");
+  await page.reload();
+  await expect(results.getByRole("link")).toHaveText(["2", "3"]);
   await button(page, "Delete").click();
   await button(page.getByRole("dialog"), "Delete Job").click();
   await expect(heading(page, "Jobs")).toBeVisible();
   expect(await server.run(`get jobs -n ${namespace} -o name`)).toBe("");
 });
 
-test("offers a command if the variables of a host Job are gone", async ({
+test("reruns a host Job unless it needs a variable that the dashboard lacks", async ({
   page,
   installation,
   startGateway,
 }) => {
   await installation.startServer("--allow-host-processes");
-  await runPiecework([...installation.buildArguments("submit --name local --host"), "--", "false"]);
-  await signIn(page, startGateway("--data-dir", installation.directory), "/jobs/default/local");
-  await expect(button(page, "Rerun failed")).toBeVisible();
-  await installation.run("delete job/local");
+  for (const options of ["--name plain", "--name secret --env TOKEN"]) {
+    const args = [...installation.buildArguments(`submit --host ${options}`), "--", "false"];
+    expect(await new BackgroundProcess(args, "stdout", { TOKEN: "1" }).exited).toBe(0);
+  }
+  await signIn(page, startGateway("--data-dir", installation.directory), "/jobs/default/secret");
   await expect(page.getByRole("group", { name: "Rerun" })).toContainText(
-    "piecework rerun local --failed",
+    "piecework rerun secret --failed",
   );
   await expect(button(page, "Rerun failed")).toBeHidden();
+
+  // A rerun takes the variables of the dashboard's shell, so it does not need the Job's.
+  await installation.run("wait job/plain --for condition=Failed");
+  await installation.run("delete job/plain");
+  await link(page, "Jobs").click();
+  await link(page, "plain").click();
+  await button(page, "Rerun failed").click();
+  await button(page.getByRole("dialog"), "Rerun").click();
+  await expect(region(page, "Runs").getByRole("link")).toHaveText(["plain-rerun-1", "plain"]);
 });

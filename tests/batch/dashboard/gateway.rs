@@ -243,8 +243,7 @@ fn actions_change_only_the_job_that_they_name() {
     let manifest = job("a", "", "Never", "true");
     ui.submit(&manifest, 200);
     let uid = k.jsonpath(&["job/a"], "{.metadata.uid}");
-    let act =
-        |action: &str, body, status| ui.post(&format!("jobs/{uid}/{action}?name=a"), body, status);
+    let act = |action: &str, body, status| ui.post(&format!("jobs/{uid}/{action}"), body, status);
     let read_spec = || k.jsonpath(&["job/a"], "{.spec.suspend} {.spec.parallelism}");
     act("suspend", json!({}), 200);
     act("scale", json!({"parallelism": 3}), 200);
@@ -255,6 +254,11 @@ fn actions_change_only_the_job_that_they_name() {
     act("rerun", json!({"failedOnly": true}), 400);
     act("cancel", json!({}), 200);
     k.wait("condition=Failed", "job/a");
+    let answer = act("cancel", json!({}), 200);
+    assert_eq!(
+        answer["warnings"],
+        json!(["job.batch/a has already finished; nothing was cancelled"])
+    );
     act("delete", json!({}), 200);
     wait_for_record(&k, "a", "Failed");
 
@@ -268,6 +272,10 @@ fn actions_change_only_the_job_that_they_name() {
     act("rerun", json!({"failedOnly": true, "filename": ["a.yaml"]}), 422);
     act("rerun", json!({"failedOnly": true, "memory": "64Mi"}), 200);
     assert_eq!(k.jsonpath(&["job/a-rerun-1"], "{.spec.parallelism} {..limits.memory}"), "3 64Mi");
+    // The UID of the deleted original still reaches its rerun.
+    act("cancel", json!({}), 200);
+    k.wait("condition=Failed", "job/a-rerun-1");
+    assert_eq!(k.jsonpath(&["job/a"], "{.status.conditions}"), "");
 }
 
 #[host_test]
@@ -307,8 +315,9 @@ fn viewer_cannot_change_anything() {
     let session = ui.get("session").body;
     assert_eq!((&session["user"], &session["namespaces"]), (&json!("viewer"), &json!(["default"])));
     assert_eq!(ui.count_permissions(), 0);
+    let uid = k.jsonpath(&["job/a"], "{.metadata.uid}");
     for action in ["suspend", "scale", "cancel", "delete"] {
-        ui.post(&format!("jobs/a/{action}"), json!({"parallelism": 5}), 403);
+        ui.post(&format!("jobs/{uid}/{action}"), json!({"parallelism": 5}), 403);
     }
     ui.submit(&job("b", "", "Never", "true"), 403);
 }

@@ -51,37 +51,41 @@ fn shows_item_indexes_of_live_rerun_and_archived_jobs() {
     run(&server, "rerun", &["a", "--failed", "--detach"]);
     let mut expected = json!({
         "job": {"state": "Failed", "archived": false, "succeeded": 2, "failed": 1},
-        "indexes": {"all": "10,20,30", "succeeded": "10,30", "failed": "20"},
+        "indexes": {"all": "10,20,30", "states": {"Succeeded": "10,30", "Failed": "20"}},
         "explanation": {"failures": [{"lastLines": ["item 20"]}]},
         "runs": [{"runName": "a"}, {"runName": "a-rerun-1", "state": "Failed"}],
     });
     wait_for(&ui, &format!("{JOBS}/a-rerun-1"), expected.clone());
-    for (item, run) in [(10, "a"), (20, "a-rerun-1")] {
-        let location = json!({"job": {"runName": run}, "index": item});
-        wait_for(&ui, &format!("{JOBS}/a-rerun-1/run?item={item}"), location);
-    }
     let items = json!([{"index": 10}, {"index": 20, "state": "Failed"}, {"index": 30}]);
     wait_for(&ui, &format!("{JOBS}/a-rerun-1/items"), json!({"items": items, "warnings": []}));
     let uid = k.jsonpath(&["job/a"], "{.metadata.uid}");
     // The page of logs has each item once, from the run that decides it.
-    let attempts = json!([{"index": 20}, {"runUid": uid}, {"runUid": uid}]);
-    let view = format!("{JOBS}/a-rerun-1/attempts?earlier=true");
-    wait_for(&ui, &view, json!({"attempts": attempts}));
+    let rerun = k.jsonpath(&["job/a-rerun-1"], "{.metadata.uid}");
+    let runs = json!([{"runUid": rerun}, {"runUid": uid}, {"runUid": uid}]);
+    for (query, attempts) in [
+        (String::new(), runs),
+        ("index=10".into(), json!([{"runUid": uid, "index": 10}])),
+        ("failed=true".into(), json!([{"runUid": rerun, "index": 20}])),
+        (format!("failed=true&run={uid}"), json!([{"runUid": uid, "index": 20}])),
+    ] {
+        wait_for(&ui, &format!("{JOBS}/a/attempts?{query}"), json!({"attempts": attempts}));
+    }
     wait_for(&ui, &format!("{JOBS}/{uid}"), expected.clone());
 
     // A new Job takes the name. It has no backoffLimitPerIndex.
-    ui.post(&format!("jobs/{uid}/delete?name=a"), json!({}), 200);
+    ui.post(&format!("jobs/{uid}/delete"), json!({}), 200);
     assert_eq!(k.jsonpath(&["jobs"], "{.items[*].metadata.name}"), "");
     let spec = "  completionMode: Indexed\n  completions: 100000\n  parallelism: 2\n";
     k.apply(&job("a", spec, "Never", "test $JOB_COMPLETION_INDEX = 0 && sleep 600"));
     expected["job"]["archived"] = json!(true);
     wait_for(&ui, &format!("jobs?search={uid}"), json!({"jobs": [expected["job"]]}));
     wait_for(&ui, &format!("{JOBS}/{uid}"), expected);
-    let indexes = json!({"all": "0-99999", "running": "0", "retrying": "1", "failed": ""});
+    let indexes = json!({"all": "0-99999", "states": {"Running": "0"}, "retrying": "1"});
     wait_for(&ui, &format!("{JOBS}/a"), json!({"indexes": indexes}));
     wait_for(&ui, "nodes", json!({"nodes": [{"ready": true, "pods": 1}], "warnings": []}));
     run(&server, "cancel", &["a"]);
-    wait_for(&ui, &format!("{JOBS}/a"), json!({"indexes": {"running": "", "failed": "1"}}));
+    let states = json!({"Running": null, "Stopped": "0", "Failed": "1"});
+    wait_for(&ui, &format!("{JOBS}/a"), json!({"indexes": {"states": states}}));
     server.stop();
 }
 

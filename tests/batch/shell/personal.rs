@@ -56,6 +56,28 @@ fn a_later_submission_gets_none_of_the_first_ones_limits(account: Account) {
     check(&Shell::new(account), script);
 }
 
+#[host_test(Root)]
+fn the_dashboard_starts_the_server_but_waits_for_a_stopped_one() {
+    let script = r#"
+        open_dashboard() {
+            piecework ui --print-url >"$1" 2>&1 </dev/null &
+            eventually "grep code= $1"
+        }
+        open_dashboard first
+        kill $!
+        grep 'Started a personal server' first
+
+        piecework submit --name a --host -- true
+        piecework wait a
+        piecework server --stop
+        open_dashboard second
+        grep 'only the Job history.*piecework server --start' second
+        piecework server --start
+        eventually "grep 'the dashboard shows it' second"
+        kill $!"#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
 #[smoke_test(Root)]
 fn no_server_starts_inside_an_item_or_an_allocation() {
     let script = r#"

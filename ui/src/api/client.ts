@@ -8,6 +8,9 @@ const TOKEN_KEY = "piecework.token";
 /** The bearer token, or null while signed out. */
 export const token = new Store(localStorage.getItem(TOKEN_KEY));
 
+/** Why the last link did not sign in, with the gateway's advice. */
+export const signInError = new Store<string | undefined>(undefined);
+
 /** Counts completed actions, so that views can refresh at once. */
 export const actionCount = new Store(0);
 export const refreshViews = () => actionCount.set(actionCount.get() + 1);
@@ -37,7 +40,9 @@ export function toApiError(error: unknown): ApiError {
   if (error instanceof ApiError) return error;
   return new ApiError(0, {
     reason: "Disconnected",
-    message: "The command that serves this dashboard is not responding.",
+    message:
+      "The command that serves this dashboard is not responding. " +
+      "If it has ended, run `piecework ui` and open its link.",
   });
 }
 
@@ -86,8 +91,11 @@ async function redeemCode(): Promise<void> {
   if (!code) return;
   history.replaceState(null, "", location.pathname + location.search);
   // A used link is harmless if this browser is signed in. Otherwise the signed-out page explains.
-  const login = await post<{ token: string }>("/login", { code }).catch(() => undefined);
+  const login = await post<{ token: string }>("/login", { code }).catch((error: Error) =>
+    signInError.set(error.message),
+  );
   if (!login) return;
+  signInError.set(undefined);
   localStorage.setItem(TOKEN_KEY, login.token);
   token.set(login.token);
 }

@@ -6,16 +6,12 @@
  */
 export type ActionResult = { message: string, created: Array<CreatedJob>, warnings: Array<string>, };
 
-export type Attempt = { id: string,
-/**
- * Set if the attempt belongs to an earlier run.
- */
-runUid?: string, index?: number, input?: string, pod: string, container: string, restart: number, node?: string, state: AttemptState, reason?: string, exitCode?: number, cpuSeconds?: number, peakMemoryBytes?: number, files?: string, phases: Array<Phase>, };
+export type Attempt = { id: string, runUid: string, index?: number, input?: string, pod: string, container: string, restart: number, node?: string, state: AttemptState, reason?: string, exitCode?: number, cpuSeconds?: number, peakMemoryBytes?: number, files?: string, phases: Array<Phase>, };
 
 /**
  * GET /namespaces/NAMESPACE/jobs/JOB/attempts, live and archived, newest first.
  */
-export type AttemptList = { attempts: Array<Attempt>, hasMore: boolean, warnings: Array<string>, };
+export type AttemptList = { job: JobRow, attempts: Array<Attempt>, hasMore: boolean, warnings: Warnings, };
 
 /**
  * The progress or result of an attempt.
@@ -49,7 +45,7 @@ export type ContainerView = { requests: DeclaredResources, limits: DeclaredResou
  */
 cpuCores?: Distribution, peakMemoryBytes?: Distribution, };
 
-export type CreatedJob = { namespace: string, name: string, };
+export type CreatedJob = { namespace: string, name: string, uid: string, };
 
 /**
  * GET /cronjobs
@@ -171,13 +167,24 @@ pod: string, lastLines: Array<string>, };
 export type FieldColumn = { name: string, numeric: boolean, };
 
 /**
- * Sets of item indexes, such as `0-9,17,20-80:10`, where `:10` is a step. All but `all` are
- * disjoint. Items in none of those have not started.
+ * Sets of the sweep's indexes, such as `0-9,17,20-80:10`, where `:10` is a step.
  */
-export type IndexSets = { all: string, succeeded: string, failed: string, running: string, retrying: string, };
+export type IndexSets = { all: string,
+/**
+ * Disjoint, and never empty.
+ */
+states: { [key in ItemState]?: string },
+/**
+ * The state of the items that are not in `states`.
+ */
+others: ItemState,
+/**
+ * Those of the others that wait for a retry.
+ */
+retrying: string, };
 
 /**
- * GET /namespaces/NAMESPACE/jobs/JOB/items, one page of the items that have an attempt.
+ * GET /namespaces/NAMESPACE/jobs/JOB/items, one page of the rows of `piecework results`.
  */
 export type ItemList = { parameters: Array<string>, fields: Array<FieldColumn>, items: Array<ItemRow>,
 /**
@@ -186,13 +193,18 @@ export type ItemList = { parameters: Array<string>, fields: Array<FieldColumn>, 
 plotted: string | null, points: Array<PlotPoint>, matches: number, page: number, pages: number, warnings: Array<string>, };
 
 /**
- * An item with its successful or else latest attempt. Without indexes, each Pod is an item.
+ * An item with its successful or else latest attempt.
  */
-export type ItemRow = { index?: number,
+export type ItemRow = { index: number,
 /**
- * Set if an earlier run has the Pod of an item without an index.
+ * Identifies the item's log in a Job without indexes.
  */
-runUid?: string, pod: string, values: Array<string>, fields: Array<string>, node: string, state: AttemptState, detail: string, durationSeconds?: number, cpuSeconds?: number, peakMemoryBytes?: number, };
+pod?: string, values: Array<string>, fields: Array<string>, node: string, state: ItemState, detail: string, durationSeconds?: number, cpuSeconds?: number, peakMemoryBytes?: number, };
+
+/**
+ * The `state` of an item in `piecework results`. Those that need attention come first.
+ */
+export type ItemState = "Failed" | "Cancelled" | "Stopped" | "Running" | "Pending" | "NotStarted" | "Succeeded";
 
 export type JobAction = "suspend" | "resume" | "scale" | "rerun" | "cancel" | "delete";
 
@@ -241,7 +253,11 @@ controller?: string, createdAt: string, startedAt?: string, finishedAt?: string,
 /**
  * Failed indexes if the Job tracks them, otherwise failed attempts.
  */
-failed: number, active: number,
+failed: number,
+/**
+ * Items of this run that were cancelled separately. Without the manifest, they are `failed`.
+ */
+cancelled: number, active: number,
 /**
  * Finished items per second.
  */
@@ -308,7 +324,11 @@ waitingFor: { [key in WaitReason]?: number }, };
 /**
  * GET /nodes
  */
-export type NodeList = { nodes: Array<NodeRow>, waiting: Array<WaitingGroup>, warnings: Warnings, };
+export type NodeList = { nodes: Array<NodeRow>, waiting: Array<WaitingGroup>,
+/**
+ * The rows of the waiting Jobs, by `NAMESPACE/NAME` of their run.
+ */
+jobs: { [key in string]: JobRow }, warnings: Warnings, };
 
 /**
  * A node's condition and resources.
@@ -339,9 +359,9 @@ export type Program = { image: string | null, command: string, };
  */
 export type Queue = {
 /**
- * By `NAMESPACE/NAME`, for the listed Jobs that run a command and that the user may read.
+ * The rows of the listed Jobs that the user may read, by `NAMESPACE/NAME` of their run.
  */
-commands: { [key in string]: string },
+jobs: { [key in string]: JobRow }, reserved: Array<{ node: string, holder: string, waitsFor: { name: string, deadline: string | null } | null }>,
 /**
  * The namespaces with unfinished Jobs or Pods, by name.
  */
@@ -385,24 +405,15 @@ export type RelatedJob = { relation: `after-${'success' | 'failure' | 'any'}`, n
 export type RerunHint = { cpus: string | null, memory: string | null, timeout: string | null, };
 
 /**
- * Core hours, GiB hours and GPU hours.
+ * Core hours, GiB hours and GPU hours. Each is `null` unless something was recorded.
  */
-export type ResourceHours = { cpu: number, memory: number, gpu: number, };
+export type ResourceHours = { cpu: number | null, memory: number | null, gpu: number | null, };
 
 export type Resources = { cpuCores: number, memoryBytes: number,
 /**
  * The counts of extended resources, by name.
  */
 devices?: { [key in string]: number }, };
-
-/**
- * GET /namespaces/NAMESPACE/jobs/JOB/run, that very run, or the one that has the sweep's `item`.
- */
-export type RunLocation = { job: JobRow,
-/**
- * The index of the item in that run.
- */
-index: number | null, };
 
 /**
  * A Job with a running Pod.

@@ -1,5 +1,5 @@
-import { useLayoutEffect, useRef } from "preact/hooks";
-import { token } from "../api/client";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { signInError, token } from "../api/client";
 import { usePoll } from "../api/poll";
 import { SESSION_INTERVAL_MS, SessionContext } from "../api/session";
 import type { Session } from "../api/types";
@@ -14,9 +14,12 @@ import "./app.css";
 
 export function App() {
   const signedIn = useStore(token) !== null;
+  // The gateway leaves the history as soon as a server runs.
+  const [awaitsServer, setAwaitsServer] = useState(false);
   const { data: session, error } = usePoll<Session>(signedIn ? "/session" : undefined, {
-    intervalMs: SESSION_INTERVAL_MS,
+    intervalMs: awaitsServer ? undefined : SESSION_INTERVAL_MS,
   });
+  useLayoutEffect(() => setAwaitsServer(session?.mode === "history"), [session?.mode]);
   const { pathname } = useLocation();
   const main = useRef<HTMLElement>(null);
   const previousPath = useRef(pathname);
@@ -63,11 +66,13 @@ export function App() {
 }
 
 function SignedOut() {
+  const error = useStore(signInError);
   return (
     <MessagePage title="You are not signed in">
+      {error && <p class="sentence">{error}.</p>}
       <p>
-        A sign-in link works once, and only while the command that printed it is running. To get a
-        new link, run:
+        A sign-in link works once, and only while the command that printed it is running. If that
+        has ended, run:
       </p>
       <CopyCommand command="piecework ui" />
     </MessagePage>

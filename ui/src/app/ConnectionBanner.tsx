@@ -17,7 +17,8 @@ export function ConnectionBanner() {
         </Notice>
       ) : (
         <Notice kind="warning">
-          <strong>Reconnecting…</strong> This is the last data received.
+          <strong>{error.status === 0 ? "Disconnected." : "Reconnecting…"}</strong> This is the last
+          data received.
           <p class="sentence small muted">{error.message}</p>
         </Notice>
       )}

@@ -51,5 +51,5 @@ export function Header({ session }: { session?: Session }) {
 
 function describeSession({ mode, user, server }: Session): string {
   if (mode === "history") return "History · read-only";
-  return `${user} · ${mode === "run" ? "piecework run" : server.replace(/^https:\/\/|\/$/g, "")}`;
+  return `${user} · ${server}`;
 }

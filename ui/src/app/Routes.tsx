@@ -1,6 +1,6 @@
 import { useErrorBoundary } from "preact/hooks";
 import { useSession } from "../api/session";
-import { Button, CopyCommand } from "../components";
+import { Button } from "../components";
 import { CronJobsPage } from "../pages/cronjobs";
 import { JobPage } from "../pages/job";
 import { JobsPage } from "../pages/jobs";
@@ -22,7 +22,7 @@ const SERVER_PAGES = new Map([
 ]);
 
 export function Routes({ pathname }: { pathname: string }) {
-  const { mode } = useSession();
+  const { mode, server } = useSession();
   const [error, reset] = useErrorBoundary(reportError);
   if (error) {
     return (
@@ -54,10 +54,8 @@ export function Routes({ pathname }: { pathname: string }) {
   if (mode !== "history") return <Page />;
   return (
     <MessagePage title="This page needs a server">
-      <p>
-        Start one, then run <code>piecework ui</code> again.
-      </p>
-      <CopyCommand command="piecework server" />
+      <p class="sentence">{server}.</p>
+      <p>The page appears as soon as the server runs.</p>
     </MessagePage>
   );
 }

@@ -26,7 +26,7 @@ export function ErrorState({ error, children }: { error: ApiError; children?: Co
       <p class="sentence" role="alert">
         {error.message}
       </p>
-      {error.transient && <p>Retrying automatically.</p>}
+      {error.transient && error.status !== 0 && <p>Retrying automatically.</p>}
       {children}
     </EmptyState>
   );

@@ -1,7 +1,6 @@
 import { jobPath, postQuery } from "../api/client";
 import type { ActionResult, JobAction, JobRow } from "../api/types";
 import { pluralize } from "../format";
-import { withQuery } from "../router";
 import { ConfirmDialog } from "./Dialog";
 
 const MAX_NAMES = 10;
@@ -12,11 +11,9 @@ const EFFECTS = {
   Delete: "Running items stop, and reruns are deleted too. A history keeps the results and logs.",
 };
 
-/** Addresses the newest run by UID, or the original to delete all. The caller refreshes the views. */
+/** The gateway acts on the Job's newest run, even a later one. The caller refreshes the views. */
 export function postJobAction(job: JobRow, action: JobAction, body: object = {}) {
-  const [uid, name] = action === "delete" ? [job.originalUid, job.name] : [job.uid, job.runName];
-  const path = withQuery(`${jobPath(job.namespace, uid)}/${action}`, { name });
-  return postQuery<ActionResult>(path, body);
+  return postQuery<ActionResult>(`${jobPath(job.namespace, job.uid)}/${action}`, body);
 }
 
 interface JobActionDialogProps {

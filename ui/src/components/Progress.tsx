@@ -3,7 +3,7 @@ import { formatCount } from "../format";
 
 /** A Job's succeeded, failed and active items, as a bar and in words. */
 export function Progress({ job }: { job: JobRow }) {
-  const { completions, succeeded, failed, active } = job;
+  const { completions, succeeded, failed, cancelled, active } = job;
   // The active Pods of a waiting Job have not started, so they do not fill the bar.
   const waiting = job.state === "Waiting";
   const total = Math.max(completions ?? succeeded + failed + active, 1);
@@ -42,6 +42,7 @@ export function Progress({ job }: { job: JobRow }) {
             · <span class="progress-failures">{formatCount(failed)} failed</span>
           </>
         )}
+        {cancelled > 0 && ` · ${formatCount(cancelled)} cancelled`}
       </div>
     </div>
   );

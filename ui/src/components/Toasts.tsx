@@ -16,8 +16,8 @@ export function showToast(message: string, kind: NoticeKind = "success"): void {
 }
 
 /** Shows the message and the warnings of a completed action. */
-export function showResult(result: ActionResult): void {
-  showToast(result.message);
+export function showResult(result: Omit<ActionResult, "created">): void {
+  if (result.message) showToast(result.message);
   for (const warning of result.warnings) showToast(warning, "warning");
 }
 

@@ -1,10 +1,11 @@
 import { expect, test } from "@playwright/test";
 import type { Attempt } from "../../src/api/types";
 import { chooseTicks, layOutTimeline } from "../../src/pages/job/timeline-model";
-import { chooseAttempt } from "../../src/pages/logs/attempts";
+import { chooseAttempt, formatCause, nameLogFile } from "../../src/pages/logs/attempts";
 
 const BASE: Attempt = {
   id: "",
+  runUid: "",
   pod: "p",
   container: "c",
   restart: 0,
@@ -55,4 +56,26 @@ test("a failure is shown first until its retry starts", () => {
   expect(chooseAttempt([{ ...BASE, index: 2 }, failed])).toBe(failed);
   expect(chooseAttempt([{ ...failed, state: "Waiting" }, failed])).toBe(failed);
   expect(chooseAttempt([{ ...failed, state: "Running" }, failed])?.state).toBe("Running");
+});
+
+test("the link of a cause opens the container that failed with it", () => {
+  const main: Attempt = { ...BASE, state: "Failed", reason: "Error", exitCode: 1 };
+  const init: Attempt = { ...main, container: "init", exitCode: 3 };
+  expect(chooseAttempt([main, init])).toBe(main);
+  expect(chooseAttempt([main, init], formatCause({ reason: "Error", exitCode: 3 }))).toBe(init);
+});
+
+test("each log of a Pod is saved under its own name", () => {
+  const attempts = [
+    BASE,
+    { ...BASE, container: "init" },
+    { ...BASE, restart: 1 },
+    { ...BASE, index: 0 },
+  ];
+  expect(attempts.map(nameLogFile)).toEqual([
+    "p-c.log",
+    "p-init.log",
+    "p-c-1.log",
+    "p-item-0-c.log",
+  ]);
 });

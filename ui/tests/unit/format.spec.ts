@@ -13,6 +13,6 @@ test("sizes and rates use a readable unit", () => {
 
 test("a time in an unknown zone is labelled as UTC", () => {
   const time = new Date("2026-07-01T00:30:00Z");
-  expect(createZonedFormat("Asia/Tokyo").format(time)).toContain("09:30");
+  expect(createZonedFormat("Asia/Tokyo").format(time)).toMatch(/2026.*09:30/);
   expect(createZonedFormat("Unknown/Zone").format(time)).toContain("00:30 UTC");
 });

@@ -4,14 +4,7 @@ import { layOutGrid, moveCursor, parseSets } from "../../src/pages/job/grid-mode
 import { IndexSet } from "../../src/pages/job/index-set";
 
 function layOut(indexes: Partial<IndexSets>, width = 1100) {
-  const sets = parseSets({
-    all: "",
-    succeeded: "",
-    failed: "",
-    running: "",
-    retrying: "",
-    ...indexes,
-  });
+  const sets = parseSets({ all: "", states: {}, others: "Pending", retrying: "", ...indexes });
   return layOutGrid(sets, { start: 0, length: sets.all.size }, width);
 }
 
@@ -28,21 +21,30 @@ test("an index set agrees with the list of its members", () => {
 test("a bounded number of cells covers a million items and shows a single failure", () => {
   for (const width of [0, 300, 1100]) {
     const { cells } = layOut(
-      { all: "0-1000000", succeeded: "0-776,778-1000000", failed: "777" },
+      { all: "0-1000000", states: { Succeeded: "0-776,778-1000000", Failed: "777" } },
       width,
     );
     expect(cells.length).toBeLessThan(1500);
-    expect(cells.reduce((sum, cell) => sum + cell.counts.succeeded, 0)).toBe(1_000_000);
-    expect(cells.filter((cell) => cell.state === "failed")).toHaveLength(1);
+    expect(cells.reduce((sum, cell) => sum + cell.counts.Succeeded!, 0)).toBe(1_000_000);
+    expect(cells.filter((cell) => cell.state === "Failed")).toHaveLength(1);
   }
 });
 
-test("a rerun has cells only for its own indexes", () => {
-  expect(layOut({ all: "17,42", running: "42" }).cells).toMatchObject([
-    { firstIndex: 17, state: "pending" },
-    { firstIndex: 42, state: "running" },
+test("an array has cells only for its own indexes", () => {
+  expect(layOut({ all: "17,42", states: { Running: "42" } }).cells).toMatchObject([
+    { firstIndex: 17, state: "Pending" },
+    { firstIndex: 42, state: "Running" },
   ]);
   expect(layOut({}).cells).toEqual([]);
+});
+
+test("an ended Job tells cancelled and stopped items from those that never started", () => {
+  const { cells } = layOut({
+    all: "0-2",
+    states: { Cancelled: "0", Stopped: "1" },
+    others: "NotStarted",
+  });
+  expect(cells.map((cell) => cell.state)).toEqual(["Cancelled", "Stopped", "NotStarted"]);
 });
 
 test("the cursor stays inside the grid", () => {

@@ -52,3 +52,13 @@ test("a highlight crosses a change of colour", () => {
   const pieces = new LogSearch(new LogBuffer(), "bc").highlight(parseSpans("ab\x1b[31mcd"));
   expect(pieces.map(({ text, marked }) => (marked ? `[${text}]` : text)).join("")).toBe("a[b][c]d");
 });
+
+test("a match far into a long line is found and shown", () => {
+  const buffer = new LogBuffer();
+  buffer.append(`${"x".repeat(50_000)}needle${"y".repeat(50_000)}\n`);
+  const search = new LogSearch(buffer, "needle");
+  expect(search.findLines()).toEqual([0]);
+  const { spans, isCut } = search.excerpt(buffer.lines[0]!);
+  expect(spans.filter((span) => span.marked)).toMatchObject([{ text: "needle" }]);
+  expect([spans.map((span) => span.text).join("").length, isCut]).toEqual([10_000, true]);
+});

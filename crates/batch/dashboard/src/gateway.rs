@@ -25,9 +25,9 @@ impl Mode {
     /// Fails if nothing can be changed.
     pub(crate) fn check_writable(self) -> Result<(), ApiError> {
         match self {
-            Self::History => Err(ApiError::forbidden(
-                "the history is read-only; start `piecework server`, then restart `piecework ui`",
-            )),
+            Self::History => {
+                Err(ApiError::forbidden("the history is read-only until its server runs"))
+            }
             Self::Server | Self::Run => Ok(()),
         }
     }
@@ -48,7 +48,7 @@ impl Mode {
 pub struct Gateway {
     client: kube::Client,
     pub(crate) mode: Mode,
-    /// The server's URL or data directory, for display.
+    /// Names the server, or says why there is none and how to start it.
     pub(crate) server: String,
     pub(crate) default_namespace: String,
     /// Repeated in suggested commands, so that they reach the same server.

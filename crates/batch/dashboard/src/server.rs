@@ -8,14 +8,16 @@ use std::{
 
 use axum::{
     Json, Router,
-    extract::{ConnectInfo, DefaultBodyLimit, State},
+    extract::{ConnectInfo, DefaultBodyLimit, Request, State},
     middleware::{from_fn, from_fn_with_state},
     routing::post,
     serve::ListenerExt,
 };
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+use tower::ServiceExt;
 
 use crate::{
     ApiError, Audience, Gateway, actions, assets, auth::Authenticator, error::JsonBody, guard,
@@ -32,15 +34,19 @@ const MAX_LOGIN_BYTES: usize = 1 << 10;
 pub struct Dashboard {
     address: SocketAddr,
     authenticator: Arc<Authenticator>,
+    /// The views and actions of the current gateway.
+    api: Arc<Mutex<Router>>,
 }
 
 impl Dashboard {
     /// Serves the dashboard on 127.0.0.1 until the runtime shuts down. Port 0 picks a free port.
     pub async fn start(gateway: Gateway, port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        let authenticator = Arc::new(Authenticator::new());
         let dashboard =
-            Self { address: listener.local_addr()?, authenticator: Arc::new(Authenticator::new()) };
-        dashboard.spawn_server(listener, gateway);
+            Self { address: listener.local_addr()?, authenticator, api: Arc::default() };
+        dashboard.set_gateway(gateway);
+        dashboard.spawn_server(listener);
         Ok(dashboard)
     }
 
@@ -54,18 +60,24 @@ impl Dashboard {
         format!("{}{page}#code={}", self.origin(), self.authenticator.issue_code(audience))
     }
 
-    fn spawn_server(&self, listener: TcpListener, gateway: Gateway) {
-        let api = views::routes()
+    /// Serves further requests through `gateway`. Browsers stay signed in.
+    pub fn set_gateway(&self, gateway: Gateway) {
+        *self.api.lock() = views::routes()
             .merge(actions::routes())
             .fallback(|| async { ApiError::not_found("the dashboard has no such endpoint") })
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .layer(from_fn(guard::validate_names))
             .layer(from_fn_with_state(self.authenticator.clone(), guard::authenticate))
             .with_state(gateway);
+    }
+
+    fn spawn_server(&self, listener: TcpListener) {
+        let api = self.api.clone();
+        let api = tower::service_fn(move |request: Request| api.lock().clone().oneshot(request));
         let login = post(log_in).layer(DefaultBodyLimit::max(MAX_LOGIN_BYTES));
         let router: Router = assets::routes()
             .route("/ui/api/login", login.with_state(self.clone()))
-            .nest("/ui/api", api)
+            .nest_service("/ui/api", api)
             .layer(from_fn(guard::isolate_origin));
         let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
         let service = router.into_make_service_with_connect_info::<SocketAddr>();

@@ -45,7 +45,6 @@ fn committed_types_are_current() {
     types.visit::<views::job::JobDetail>();
     types.visit::<views::jobs::JobList>();
     types.visit::<views::nodes::NodeList>();
-    types.visit::<views::runs::RunLocation>();
     types.visit::<views::session::Permissions>();
     types.visit::<views::session::Session>();
     types.visit::<views::statistics::StatisticsView>();

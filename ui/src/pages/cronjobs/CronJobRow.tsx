@@ -30,7 +30,11 @@ export function CronJobRow({ cronJob, checkPermission }: CronJobRowProps) {
   return (
     <tr>
       <td>
-        <a class="object-name" href={withQuery("/", { namespace, search: name })} data-row>
+        <a
+          class="object-name"
+          href={withQuery("/", { namespace, search: `cronjob=${name}` })}
+          data-row
+        >
           {name}
         </a>
         {cronJob.command && <code class="small cron-command">{cronJob.command}</code>}

@@ -44,7 +44,7 @@ function CronJobTable({ cronJobs }: { cronJobs: CronJob[] }) {
     return (
       <EmptyState title="No CronJobs">
         <p>A CronJob starts a Job on a schedule. To create one, run:</p>
-        <CopyCommand command="kubectl create cronjob hello --image busybox --schedule @hourly -- date" />
+        <CopyCommand command="piecework submit --name hello --schedule @hourly --image busybox -- date" />
       </EmptyState>
     );
   }

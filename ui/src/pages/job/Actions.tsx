@@ -22,7 +22,7 @@ async function perform(job: JobRow, action: JobAction, body?: object) {
   refreshViews();
   showResult(result);
   const [created] = result.created;
-  if (created) navigate(jobUrl(created.namespace, created.name));
+  if (created) navigate(jobUrl(created.namespace, created.uid));
   if (action === "delete") navigate("/");
 }
 

@@ -39,7 +39,9 @@ export function Runs({ detail: { job, runs } }: { detail: JobDetail }) {
             {rows.map((run) => (
               <tr key={run.uid}>
                 <td>
-                  <a href={logsUrl(run)}>{run.runName}</a>
+                  <a href={logsUrl(job, run.uid === job.uid ? {} : { run: run.uid })}>
+                    {run.runName}
+                  </a>
                 </td>
                 <td>
                   <pre class="item-value">{run.command ?? "–"}</pre>

@@ -1,7 +1,14 @@
 import type { ComponentChildren } from "preact";
 import { useSession } from "../../api/session";
 import type { JobDetail } from "../../api/types";
-import { Badge, CopyCommand, Progress, RelativeTime, StateBadge } from "../../components";
+import {
+  Badge,
+  CopyCommand,
+  isLocalRun,
+  Progress,
+  RelativeTime,
+  StateBadge,
+} from "../../components";
 import { formatCount, formatDuration, formatRate, secondsBetween } from "../../format";
 import { withQuery } from "../../router";
 import { Actions } from "./Actions";
@@ -23,7 +30,7 @@ export function Header({ detail }: { detail: JobDetail }) {
           <StateBadge state={job.state} />
           {job.archived && (
             <Badge tone="neutral" icon="clock">
-              Archived
+              {isLocalRun(job) ? "Local run" : "Archived"}
             </Badge>
           )}
         </div>

@@ -32,7 +32,7 @@ export function ItemGrid({ job, indexes, onDrawn }: ItemGridProps) {
   const theme = useTheme();
   const [zooms, setZooms] = useState<(Slice & { cursor: number })[]>([]);
   const [cursor, setCursor] = useState(0);
-  const sets = useMemo(() => parseSets(indexes), Object.values(indexes));
+  const sets = useMemo(() => parseSets(indexes), [JSON.stringify(indexes)]);
   // The Job may have been scaled down since the user zoomed in.
   const zoom = zooms.filter(({ start, length }) => start + length <= sets.all.size).at(-1);
   const visible = summarize(sets, zoom ?? { start: 0, length: sets.all.size });
@@ -123,8 +123,8 @@ export function ItemGrid({ job, indexes, onDrawn }: ItemGridProps) {
 
 function describeCell({ length, firstIndex, lastIndex, state, counts }: Cell): string {
   if (length === 1) return `Item ${firstIndex}: ${CELL_STYLES[state].label}`;
-  const parts = ITEM_STATES.filter((state) => counts[state] > 0).map(
-    (state) => `${formatCount(counts[state])} ${CELL_STYLES[state].label}`,
+  const parts = ITEM_STATES.filter((state) => counts[state]).map(
+    (state) => `${formatCount(counts[state]!)} ${CELL_STYLES[state].label}`,
   );
   return `Items ${firstIndex}–${lastIndex}: ${parts.join(", ")}`;
 }
@@ -154,7 +154,7 @@ function Cursor({ grid: { cells, columns, pitch }, position }: { grid: Grid; pos
 function Legend({ counts }: Pick<Cell, "counts">) {
   return (
     <ul class="chart-legend">
-      {ITEM_STATES.filter((state) => counts[state] > 0).map((state) => {
+      {ITEM_STATES.filter((state) => counts[state]).map((state) => {
         const { label, fill, ink, glyph } = CELL_STYLES[state];
         return (
           <li key={state}>
@@ -166,7 +166,7 @@ function Legend({ counts }: Pick<Cell, "counts">) {
             >
               <path d={glyph} />
             </svg>
-            {formatCount(counts[state])} {label}
+            {formatCount(counts[state]!)} {label}
           </li>
         );
       })}

@@ -1,12 +1,11 @@
 // The items of a Job with their parameters, results and usage. The gateway searches and sorts.
 
-import { useState } from "preact/hooks";
 import { jobPath } from "../../api/client";
 import { usePoll } from "../../api/poll";
 import type { ItemList, ItemRow, JobRow } from "../../api/types";
 import { Button, Card, SortHeader, StateBadge, Warnings } from "../../components";
 import { formatBytes, formatCount, formatDuration, formatMetric, pluralize } from "../../format";
-import { withQuery } from "../../router";
+import { type Query, setQuery, useQuery, withQuery } from "../../router";
 import type { ChartSectionProps } from "./chart";
 import { itemUrl, logsUrl } from "./links";
 import { ResultPlot } from "./ResultPlot";
@@ -35,13 +34,19 @@ const listColumns = ({ parameters, fields }: ItemList): Column[] => [
   { title: "Node", sort: "node" },
 ];
 
-const INITIAL_QUERY = { search: "", sort: "item", parameter: 0, descending: false, page: 0 };
-
 export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWarnings">) {
-  const [query, setQuery] = useState(INITIAL_QUERY);
-  const [plot, setPlot] = useState("");
-  const update = (changes: Partial<typeof query>) => setQuery({ ...query, page: 0, ...changes });
-  const path = withQuery(`${jobPath(job.namespace, job.uid)}/items`, { ...query, plot });
+  const url = Object.fromEntries(useQuery());
+  const readNumber = (text = "") => (/^\d{1,9}$/.test(text) ? Number(text) : 0);
+  const query = {
+    search: url.search ?? "",
+    sort: url.sort ?? "item",
+    parameter: readNumber(url.parameter),
+    descending: url.descending === "true",
+    page: readNumber(url.page),
+    plot: url.plot,
+  };
+  const update = (changes: Query) => setQuery({ page: undefined, ...changes });
+  const path = withQuery(`${jobPath(job.namespace, job.uid)}/items`, query);
   const { data, error } = usePoll<ItemList>(path, { intervalMs, keepPrevious: true });
 
   function renderHeader({ title, sort, parameter = 0, numeric = false }: Column) {
@@ -52,7 +57,9 @@ export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWar
         title={title}
         class={numeric ? "numeric" : undefined}
         descending={sorted ? query.descending : undefined}
-        onClick={() => update({ sort, parameter, descending })}
+        onClick={() =>
+          update({ sort, parameter: parameter || undefined, descending: descending || undefined })
+        }
       />
     );
   }
@@ -67,34 +74,34 @@ export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWar
       onInput={(event) => update({ search: event.currentTarget.value })}
     />
   );
-  const emptyText = query.search ? "No started item matches." : "No items are on record.";
+  const emptyText = query.search ? "No item matches." : "This Job has no items.";
   return (
     <>
       <Warnings warnings={data?.warnings} />
-      {data?.plotted && (
-        <ResultPlot job={job} list={data} field={data.plotted} onFieldChange={setPlot} />
-      )}
-      <Card title="Results" actions={search} flush>
-        {data?.matches ? (
-          <>
-            <div class="item-table" id="results">
-              <table>
-                <thead>
-                  <tr>{listColumns(data).map(renderHeader)}</tr>
-                </thead>
-                <tbody>
-                  {data.items.map((item) => (
-                    <Row key={item.index ?? item.pod} job={job} item={item} list={data} />
-                  ))}
-                </tbody>
-              </table>
-            </div>
-            <Pager list={data} onChange={(page) => update({ page })} />
-          </>
-        ) : (
-          <p class="card-body muted">{data ? emptyText : (error?.message ?? "Loading…")}</p>
-        )}
-      </Card>
+      {data?.plotted && <ResultPlot job={job} list={data} field={data.plotted} />}
+      <div id="results">
+        <Card title="Results" actions={search} flush>
+          {data?.matches ? (
+            <>
+              <div class="item-table">
+                <table>
+                  <thead>
+                    <tr>{listColumns(data).map(renderHeader)}</tr>
+                  </thead>
+                  <tbody>
+                    {data.items.map((item) => (
+                      <Row key={item.index} job={job} item={item} list={data} />
+                    ))}
+                  </tbody>
+                </table>
+              </div>
+              <Pager list={data} onChange={(page) => update({ page: page || undefined })} />
+            </>
+          ) : (
+            <p class="card-body muted">{data ? emptyText : (error?.message ?? "Loading…")}</p>
+          )}
+        </Card>
+      </div>
     </>
   );
 }
@@ -107,15 +114,8 @@ function Row({ job, item, list }: { job: JobRow; item: ItemRow; list: ItemList }
   return (
     <tr>
       <td>
-        <a
-          href={
-            index === undefined
-              ? logsUrl({ ...job, uid: item.runUid ?? job.uid }, { pod })
-              : itemUrl(job, index)
-          }
-          aria-label={`Item ${index ?? pod}`}
-        >
-          {index ?? pod}
+        <a href={pod ? logsUrl(job, { pod }) : itemUrl(job, index)} aria-label={`Item ${index}`}>
+          {index}
         </a>
       </td>
       {list.parameters.map((_, position) => (

@@ -1,13 +1,13 @@
 // One field of the items' results against a parameter. The table has the same values as text.
 
-import { useMemo, useState } from "preact/hooks";
+import { useMemo } from "preact/hooks";
 import type { ItemList, JobRow, PlotPoint } from "../../api/types";
 import { Card } from "../../components";
 import { formatCount, formatMetric, pluralize } from "../../format";
-import { navigate } from "../../router";
+import { navigate, setQuery, useQuery } from "../../router";
 import { useSize } from "../../size";
 import { itemUrl } from "./links";
-import { type Axis, buildAxis, buildNumericAxis, listLevels } from "./plot-model";
+import { type Axis, buildAxis, buildResultAxis, listLevels } from "./plot-model";
 
 const [HEIGHT, TOP, RIGHT, BOTTOM, LEFT] = [300, 28, 28, 48, 64];
 const TICK_WIDTH = 80;
@@ -22,6 +22,12 @@ const SHAPES = [
 ];
 /** The position that stands for the item's index on the axis, and for a single colour. */
 const NO_PARAMETER = -1;
+/** Stands for `NO_PARAMETER` in the URL. */
+const NO_PARAMETER_NAME = "-";
+
+/** Returns the position of the parameter that the URL names, or else of the default one. */
+const findParameter = (parameters: string[], name: string | null, fallback: number) =>
+  parameters.indexOf(name ?? parameters[fallback] ?? NO_PARAMETER_NAME);
 
 const styleSeries = (series: number) => ({
   d: SHAPES[series % SHAPES.length],
@@ -38,14 +44,18 @@ interface ResultPlotProps {
   job: JobRow;
   list: ItemList;
   field: string;
-  onFieldChange: (field: string) => void;
 }
 
-export function ResultPlot({ job, list, field, onFieldChange }: ResultPlotProps) {
+export function ResultPlot({ job, list, field }: ResultPlotProps) {
   const { parameters, points } = list;
   const { ref, width } = useSize();
-  const [across, setAcross] = useState(parameters.length > 0 ? 0 : NO_PARAMETER);
-  const [colour, setColour] = useState(parameters.length > 1 ? 1 : NO_PARAMETER);
+  const query = useQuery();
+  const across = findParameter(parameters, query.get("against"), 0);
+  const colour = findParameter(parameters, query.get("colour"), 1);
+  const choose = (key: string) => (position: number) =>
+    setQuery({ [key]: parameters[position] ?? NO_PARAMETER_NAME });
+  const results = points.map((point) => point.value);
+  const y = useMemo(() => buildResultAxis(results, 6), [list]);
   const readX = (point: PlotPoint) => point.values[across] ?? String(point.index);
   const levels = listLevels(points.flatMap((point) => point.values[colour] ?? []));
   const series = levels.length <= COLOURS.length * SHAPES.length ? levels : [];
@@ -57,9 +67,7 @@ export function ResultPlot({ job, list, field, onFieldChange }: ResultPlotProps)
 
   function renderChart() {
     const [plotWidth, plotHeight] = [width - LEFT - RIGHT, HEIGHT - TOP - BOTTOM];
-    const results = points.map((point) => point.value);
     const x = buildAxis(points.map(readX), Math.max(2, Math.floor(plotWidth / TICK_WIDTH)));
-    const y = buildNumericAxis(results, 6);
     const toX = (value: string | number) => LEFT + x.locate(value) * plotWidth;
     const toY = (value: string | number) => TOP + (1 - y.locate(value)) * plotHeight;
     const [xName, yName] = [nameAxis(parameters[across] ?? "item", x), nameAxis(field, y)];
@@ -104,10 +112,22 @@ export function ResultPlot({ job, list, field, onFieldChange }: ResultPlotProps)
         label="Field"
         names={numeric}
         value={numeric.indexOf(field)}
-        onChange={(position) => onFieldChange(numeric[position]!)}
+        onChange={(position) => setQuery({ plot: numeric[position] })}
       />
-      <Choice label="Against" none="item" names={parameters} value={across} onChange={setAcross} />
-      <Choice label="Colour" none="none" names={parameters} value={colour} onChange={setColour} />
+      <Choice
+        label="Against"
+        none="item"
+        names={parameters}
+        value={across}
+        onChange={choose("against")}
+      />
+      <Choice
+        label="Colour"
+        none="none"
+        names={parameters}
+        value={colour}
+        onChange={choose("colour")}
+      />
     </>
   );
   const ranked = [...points].sort((a, b) => a.value - b.value);
@@ -134,6 +154,8 @@ export function ResultPlot({ job, list, field, onFieldChange }: ResultPlotProps)
           Showing {formatCount(points.length)} of {pluralize(total, "item")}.
           {ranked[0] &&
             ` Highest${scope}: ${describe(ranked.at(-1)!)}. Lowest${scope}: ${describe(ranked[0])}.`}
+          {y.outliers > 0 &&
+            ` Off the scale, and drawn beyond its ends: ${pluralize(y.outliers, "result")}.`}
         </span>
       </div>
     </Card>

@@ -29,7 +29,7 @@ const LEGEND = [
 ];
 
 export function Timeline({ job, intervalMs, shownWarnings }: ChartSectionProps) {
-  const path = `${jobPath(job.namespace, job.uid)}/attempts?limit=${MAX_ATTEMPTS}`;
+  const path = `${jobPath(job.namespace, job.uid)}/attempts?lastRunOnly=true&limit=${MAX_ATTEMPTS}`;
   const { data, error } = usePoll<AttemptList>(path, { intervalMs });
   // The Job is polled more often than its attempts, and must not render them again each time.
   const view = useMemo(() => {

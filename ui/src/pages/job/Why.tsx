@@ -4,6 +4,8 @@ import { useState } from "preact/hooks";
 import type { Explanation, FailureSummary, JobRow, JobState } from "../../api/types";
 import { Button, CopyCommand, Icon, RelativeTime, STATE_APPEARANCE } from "../../components";
 import { formatCount } from "../../format";
+import { setQuery } from "../../router";
+import { formatCause } from "../logs/attempts";
 import { itemUrl, logsUrl } from "./links";
 
 const MAX_INITIAL_GROUPS = 4;
@@ -66,11 +68,13 @@ export function Why({ job, explanation }: { job: JobRow; explanation: Explanatio
 }
 
 function FailureGroup({ job, failure }: { job: JobRow; failure: FailureSummary }) {
-  const { message, items, itemCount, pod, lastLines } = failure;
-  const failed = { failed: true };
+  const { message, items, itemCount, pod, lastLines, reason, exitCode } = failure;
+  // An item can have failed in several ways, so the link says which attempt to show.
+  const failed = { failed: true, cause: formatCause(failure) };
   const example = items[0]
     ? itemUrl(job, items[0].index, failed)
     : logsUrl(job, { pod, ...failed });
+  const search = `reason=${reason}${exitCode === undefined ? "" : ` exitCode=${exitCode}`}`;
   return (
     <div class="failure">
       <div>
@@ -89,7 +93,7 @@ function FailureGroup({ job, failure }: { job: JobRow; failure: FailureSummary }
             </a>
           ))}
           {itemCount > items.length && (
-            <a href={job.runNumber > 0 ? "#results" : logsUrl(job, failed)}>
+            <a href="#results" onClick={() => setQuery({ search, page: undefined })}>
               {formatCount(itemCount - items.length)} more
             </a>
           )}

@@ -1,23 +1,26 @@
 // Draws the item grid. Each state has a glyph of its own besides its colour.
 
 import { readToken } from "./chart";
-import type { Grid, ItemState } from "./grid-model";
+import type { CellState, Grid } from "./grid-model";
 
 /** `fill` and `ink` are design tokens, and `glyph` is an SVG path in a 16 by 16 box. */
 export const CELL_STYLES = {
-  succeeded: {
+  Succeeded: {
     label: "succeeded",
     fill: "success-fill",
     ink: "success",
     glyph: "M5 8.3l2.2 2.2L11 6",
   },
-  failed: { label: "failed", fill: "danger", ink: "surface", glyph: "M5 5l6 6M11 5l-6 6" },
-  running: { label: "running", fill: "accent", ink: "surface", glyph: "M6 5v6l5-3z" },
-  retrying: { label: "retrying", fill: "warning", ink: "surface", glyph: "M8 4v4.5M8 11.5v.1" },
-  pending: { label: "not started", fill: "border", ink: "border", glyph: "" },
-} satisfies Record<ItemState, object>;
+  Failed: { label: "failed", fill: "danger", ink: "surface", glyph: "M5 5l6 6M11 5l-6 6" },
+  Running: { label: "running", fill: "accent", ink: "surface", glyph: "M6 5v6l5-3z" },
+  Retrying: { label: "retrying", fill: "warning", ink: "surface", glyph: "M8 4v4.5M8 11.5v.1" },
+  Cancelled: { label: "cancelled", fill: "text-muted", ink: "surface", glyph: "M11 5l-6 6" },
+  Stopped: { label: "stopped", fill: "text-muted", ink: "surface", glyph: "M5.5 5.5h5v5h-5z" },
+  Pending: { label: "pending", fill: "border", ink: "border", glyph: "" },
+  NotStarted: { label: "not started", fill: "border", ink: "text-muted", glyph: "M6 8h4" },
+} satisfies Record<CellState, object>;
 
-export const ITEM_STATES = Object.keys(CELL_STYLES) as ItemState[];
+export const ITEM_STATES = Object.keys(CELL_STYLES) as CellState[];
 export const CELL_GAP = 2;
 
 export function drawGrid(canvas: HTMLCanvasElement, { cells, columns, rows, pitch }: Grid) {
@@ -34,7 +37,7 @@ export function drawGrid(canvas: HTMLCanvasElement, { cells, columns, rows, pitc
   });
 }
 
-function drawTile(state: ItemState, size: number): ImageData {
+function drawTile(state: CellState, size: number): ImageData {
   const { fill, ink, glyph } = CELL_STYLES[state];
   const context = new OffscreenCanvas(size, size).getContext("2d", { willReadFrequently: true })!;
   context.scale(size / 16, size / 16);

@@ -1,19 +1,34 @@
 // Divides a Job's items among a bounded number of grid cells.
 
-import type { IndexSets } from "../../api/types";
+import type { IndexSets, ItemState } from "../../api/types";
 import { IndexSet } from "./index-set";
 
 /** A cell with several items shows the first of these states that any of them has. */
-const STATES_BY_PRIORITY = ["failed", "retrying", "running", "pending", "succeeded"] as const;
+const STATES_BY_PRIORITY = [
+  "Failed",
+  "Retrying",
+  "Running",
+  "Cancelled",
+  "Stopped",
+  "Pending",
+  "NotStarted",
+  "Succeeded",
+] as const;
 /** Distances between cells, in CSS pixels. */
 const PITCHES = [28, 22, 18];
 const MIN_PITCH = 14;
 const MAX_HEIGHT = 224;
 
-export type ItemState = (typeof STATES_BY_PRIORITY)[number];
-export type ItemSets = Record<keyof IndexSets, IndexSet>;
+/** The grid also marks the pending items that have failed before. */
+export type CellState = ItemState | "Retrying";
 
-/** Consecutive positions in the set of all items. They differ from the indexes in a rerun. */
+export interface ItemSets {
+  all: IndexSet;
+  listed: [CellState, IndexSet][];
+  others: ItemState;
+}
+
+/** Consecutive positions in the set of all items. With `--array`, they differ from the indexes. */
 export interface Slice {
   start: number;
   length: number;
@@ -22,8 +37,8 @@ export interface Slice {
 export interface Cell extends Slice {
   firstIndex: number;
   lastIndex: number;
-  counts: Record<ItemState, number>;
-  state: ItemState;
+  counts: Partial<Record<CellState, number>>;
+  state: CellState;
 }
 
 export interface Grid {
@@ -34,26 +49,23 @@ export interface Grid {
   pitch: number;
 }
 
-export function parseSets(indexes: IndexSets): ItemSets {
-  return {
-    all: new IndexSet(indexes.all),
-    succeeded: new IndexSet(indexes.succeeded),
-    failed: new IndexSet(indexes.failed),
-    running: new IndexSet(indexes.running),
-    retrying: new IndexSet(indexes.retrying),
-  };
+export function parseSets({ all, states, retrying, others }: IndexSets): ItemSets {
+  const texts = Object.entries({ ...states, Retrying: retrying }) as [CellState, string][];
+  const listed = texts.map(([state, text]): [CellState, IndexSet] => [state, new IndexSet(text)]);
+  return { all: new IndexSet(all), listed, others };
 }
 
 export function summarize(sets: ItemSets, { start, length }: Slice): Cell {
   const firstIndex = sets.all.at(start) ?? 0;
   const lastIndex = sets.all.at(start + length - 1) ?? -1;
-  const succeeded = sets.succeeded.count(firstIndex, lastIndex);
-  const failed = sets.failed.count(firstIndex, lastIndex);
-  const running = sets.running.count(firstIndex, lastIndex);
-  const retrying = sets.retrying.count(firstIndex, lastIndex);
-  const pending = Math.max(0, length - succeeded - failed - running - retrying);
-  const counts = { succeeded, failed, running, retrying, pending };
-  const state = STATES_BY_PRIORITY.find((state) => counts[state] > 0) ?? "pending";
+  const counts: Cell["counts"] = {};
+  let remaining = length;
+  for (const [state, set] of sets.listed) {
+    counts[state] = set.count(firstIndex, lastIndex);
+    remaining -= counts[state];
+  }
+  counts[sets.others] = Math.max(0, remaining);
+  const state = STATES_BY_PRIORITY.find((state) => counts[state]) ?? sets.others;
   return { start, length, firstIndex, lastIndex, counts, state };
 }
 

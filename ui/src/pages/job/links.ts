@@ -6,9 +6,9 @@ export function logsUrl(job: JobRow, query: Query = {}): string {
   return withQuery(`${jobUrl(job.namespace, job.uid)}/logs`, query);
 }
 
-/** The log of an item of the sweep. The page finds out which run has it. */
+/** The log of an item, by its index in the sweep. */
 export function itemUrl(job: JobRow, index: number, query: Query = {}): string {
-  return logsUrl(job, { [job.runNumber > 0 ? "item" : "index"]: index, ...query });
+  return logsUrl(job, { index, ...query });
 }
 
 export function attemptUrl(job: JobRow, { id, index, pod }: Attempt): string {

@@ -2,11 +2,16 @@
 
 import { useState } from "preact/hooks";
 import { refreshViews } from "../../api/client";
-import type { JobAction, JobRow } from "../../api/types";
-import { Button, JobActionDialog, postJobAction, showToast } from "../../components";
+import type { ActionResult, JobAction, JobRow } from "../../api/types";
+import { Button, JobActionDialog, postJobAction, showResult, showToast } from "../../components";
 import { pluralize } from "../../format";
 
-const MAX_SHOWN_ERRORS = 3;
+const MAX_SHOWN_LINES = 3;
+
+function summarize(lines: string[]): string {
+  const more = lines.length - MAX_SHOWN_LINES;
+  return [...lines.slice(0, MAX_SHOWN_LINES), ...(more > 0 ? [`and ${more} more`] : [])].join("\n");
+}
 
 const isActive = (job: JobRow) => job.state === "Running" || job.state === "Waiting";
 const isSuspended = (job: JobRow) => job.state === "Suspended";
@@ -33,16 +38,20 @@ export function BulkActions({
 
   async function perform(action: JobAction, targets: JobRow[]) {
     const errors = new Map<JobRow, string>();
+    const results: ActionResult[] = [];
     for (const job of targets) {
       await postJobAction(job, action).then(
-        ({ warnings }) => warnings.forEach((warning) => showToast(warning, "warning")),
+        (result) => results.push(result),
         (error: Error) => errors.set(job, `${job.name}: ${error.message}`),
       );
     }
-    const count = pluralize(targets.length, "Job");
-    const details = [...errors.values()].slice(0, MAX_SHOWN_ERRORS).join("\n");
-    if (details) showToast(`Could not ${action} ${errors.size} of ${count}.\n${details}`, "error");
-    else showToast(`Done for ${count}`);
+    const warnings = summarize(results.flatMap((result) => result.warnings));
+    const message = summarize(results.map((result) => result.message).filter(Boolean));
+    showResult({ message, warnings: warnings ? [warnings] : [] });
+    if (errors.size > 0) {
+      const count = `${errors.size} of ${pluralize(targets.length, "Job")}`;
+      showToast(`Could not ${action} ${count}.\n${summarize([...errors.values()])}`, "error");
+    }
     refreshViews();
     onDone([...errors.keys()]);
   }

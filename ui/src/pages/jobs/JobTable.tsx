@@ -1,7 +1,7 @@
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import type { JobRow } from "../../api/types";
-import { Progress, RelativeTime, SortHeader, StateBadge } from "../../components";
+import { isLocalRun, Progress, RelativeTime, SortHeader, StateBadge } from "../../components";
 import { formatDuration, formatRate, secondsBetween } from "../../format";
 import { jobRowUrl, setQuery, useQuery } from "../../router";
 import { BulkActions } from "./BulkActions";
@@ -22,15 +22,15 @@ const COLUMNS = [
 export function JobTable({ jobs }: { jobs: JobRow[] }) {
   const query = useQuery();
   const [uids, setUids] = useState(new Set<string>());
-  const select = (rows: JobRow[]) => setUids(new Set(rows.map((job) => job.uid)));
+  const select = (rows: JobRow[]) => setUids(new Set(rows.map((job) => job.originalUid)));
   // A Job that a filter hides is never acted on.
   const selectable = jobs.filter((job) => !job.archived);
-  const selected = selectable.filter((job) => uids.has(job.uid));
+  const selected = selectable.filter((job) => uids.has(job.originalUid));
   const hasOwners =
     query.get("sort") === "owner" || jobs.some((job) => job.owner !== jobs[0]?.owner);
 
   function renderCheckbox(label: string, rows: JobRow[]) {
-    const checked = rows.length > 0 && rows.every((job) => uids.has(job.uid));
+    const checked = rows.length > 0 && rows.every((job) => uids.has(job.originalUid));
     const toggle = () =>
       select(checked ? selected.filter((job) => !rows.includes(job)) : [...selected, ...rows]);
     return (
@@ -70,7 +70,7 @@ export function JobTable({ jobs }: { jobs: JobRow[] }) {
         <tbody>
           {jobs.map((job) => (
             <Row
-              key={job.uid}
+              key={job.originalUid}
               job={job}
               showOwner={hasOwners}
               checkbox={renderCheckbox(`Select ${job.name}`, job.archived ? [] : [job])}
@@ -99,7 +99,7 @@ function Row(props: { job: JobRow; showOwner: boolean; checkbox: ComponentChildr
           {job.runNumber > 0 && ` · ${job.runNumber + 1} runs`}
           {job.cronJob && ` · CronJob ${job.cronJob}`}
           {job.controller && ` · ${job.controller.replace("/", " ")}`}
-          {job.archived && " · archived"}
+          {job.archived && (isLocalRun(job) ? " · local run" : " · archived")}
         </div>
       </td>
       {showOwner && (

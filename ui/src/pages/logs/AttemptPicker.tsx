@@ -18,7 +18,8 @@ interface AttemptPickerProps {
   selected?: Attempt;
 }
 
-const setFilter = (changes: AttemptFilter) => setQuery({ ...changes, attempt: undefined });
+const setFilter = (changes: AttemptFilter) =>
+  setQuery({ ...changes, attempt: undefined, cause: undefined });
 
 export function AttemptPicker({ list, filter, selected }: AttemptPickerProps) {
   const attempts = list?.attempts ?? [];

@@ -2,7 +2,6 @@
 
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { useSize } from "../../size";
-import { parseSpans } from "./ansi";
 import type { LogBuffer, LogLine } from "./log-buffer";
 import type { LogSearch } from "./search";
 
@@ -96,13 +95,13 @@ export function LogLines({ buffer, search, target, follow, onFollow }: LogLinesP
 }
 
 function LineText({ line, search }: { line: LogLine; search: LogSearch }) {
-  const spans = useMemo(() => search.highlight(parseSpans(line.source)), [line, search]);
+  const { spans, isCut } = useMemo(() => search.excerpt(line), [line, search]);
   return (
     <span>
       {spans.map(({ text, classes, marked }) =>
         marked ? <mark>{text}</mark> : <span class={classes}>{text}</span>,
       )}
-      {line.truncated && <span class="muted"> … (download the log for the rest)</span>}
+      {isCut && <span class="muted"> … (download the log for the rest)</span>}
       {spans.length === 0 && <br />}
     </span>
   );

@@ -8,13 +8,12 @@ import { formatBytes, formatCount, formatDuration, pluralize, secondsBetween } f
 import { setQuery, useQuery } from "../../router";
 import { describeOutcome, isActive, nameAttempt } from "./attempts";
 import { CollectedFiles } from "./CollectedFiles";
-import { LOG_LIMITS } from "./log-buffer";
 import { LogLines } from "./LogLines";
 import { LogSearch } from "./search";
 import { downloadLog, useLogStream } from "./stream";
 
 export function LogViewer({ job, attempt }: { job: JobRow; attempt: Attempt }) {
-  const path = `${jobPath(job.namespace, attempt.runUid ?? job.uid)}/log`;
+  const path = `${jobPath(job.namespace, job.uid)}/log`;
   const active = isActive(attempt);
   const { buffer, status, notice, error } = useLogStream(path, attempt);
   const query = useQuery().get("search") ?? "";
@@ -31,7 +30,6 @@ export function LogViewer({ job, attempt }: { job: JobRow; attempt: Attempt }) {
   }
   useLayoutEffect(() => showMatch(0), [query, matches.length > 0]);
 
-  const fileName = `${attempt.index === undefined ? attempt.pod : `${job.name}-${attempt.index}`}.log`;
   const emptyText = active ? "Waiting for output…" : status === "ended" ? "No output." : "Loading…";
   return (
     <>
@@ -71,17 +69,15 @@ export function LogViewer({ job, attempt }: { job: JobRow; attempt: Attempt }) {
           <input type="checkbox" checked={follow} onChange={() => setFollow(!follow)} />
           Follow
         </label>
-        <Button onClick={() => downloadLog(path, attempt, fileName).catch(showError)}>
-          Download
-        </Button>
+        <Button onClick={() => downloadLog(path, attempt).catch(showError)}>Download</Button>
       </div>
       {error && (
         <Notice kind={status === "ended" ? "error" : "warning"}>
-          {error.status === 0 ? "The log stream was interrupted. Reconnecting…" : error.message}
+          {error.status === 0 ? "The log stream was interrupted." : error.message}
         </Notice>
       )}
       {notice && <Notice kind="info">{notice}</Notice>}
-      {(buffer.dropped > 0 || buffer.total >= LOG_LIMITS.lines) && (
+      {buffer.dropped > 0 && (
         <Notice kind="info">
           Only the last {formatCount(buffer.lines.length)} lines are shown and searched. Download
           the log to see all of it.

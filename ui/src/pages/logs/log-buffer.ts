@@ -2,7 +2,7 @@
 
 import { carryStyles, stripControls } from "./ansi";
 
-export const LOG_LIMITS = { lines: 200_000, characters: 32_000_000, lineLength: 10_000 };
+export const LOG_LIMITS = { lines: 200_000, characters: 32_000_000, lineLength: 1_000_000 };
 
 export interface LogLine {
   text: string;
@@ -14,7 +14,7 @@ export interface LogLine {
 export class LogBuffer {
   /** The last line may be incomplete. */
   readonly lines: LogLine[] = [];
-  /** The number of lines removed from the beginning. */
+  /** The number of lines before `lines`, which were removed or never sent. */
   dropped = 0;
   private characters = 0;
   private styles = "";
@@ -26,7 +26,7 @@ export class LogBuffer {
     this.limits = limits;
   }
 
-  /** The number of lines received. */
+  /** The number of lines in the log so far. */
   get total(): number {
     return this.dropped + this.lines.length;
   }

@@ -1,7 +1,10 @@
 // Literal, case-insensitive search in a growing log.
 
-import type { Span } from "./ansi";
-import type { LogBuffer } from "./log-buffer";
+import { parseSpans, type Span } from "./ansi";
+import type { LogBuffer, LogLine } from "./log-buffer";
+
+/** A longer line would take too long to lay out. */
+const MAX_SHOWN_CHARACTERS = 10_000;
 
 export class LogSearch {
   private readonly buffer: LogBuffer;
@@ -27,6 +30,18 @@ export class LogSearch {
     }
     this.scanned = total;
     return this.matches;
+  }
+
+  /** Returns the part of a line to show: its start, or else the plain text around its first match. */
+  excerpt({ text, source, truncated }: LogLine) {
+    const match = this.pattern ? text.search(this.pattern) : -1;
+    const half = MAX_SHOWN_CHARACTERS / 2;
+    const start = source.length > MAX_SHOWN_CHARACTERS && match > half ? match - half : 0;
+    const rest = start > 0 ? `… ${text.slice(start)}` : source;
+    return {
+      spans: this.highlight(parseSpans(rest.slice(0, MAX_SHOWN_CHARACTERS))),
+      isCut: truncated || rest.length > MAX_SHOWN_CHARACTERS,
+    };
   }
 
   /** Splits the spans of a line at its matches, which may cross changes of colour. */

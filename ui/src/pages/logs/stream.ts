@@ -5,7 +5,7 @@ import { type ApiError, request, toApiError } from "../../api/client";
 import type { Attempt } from "../../api/types";
 import { saveFile } from "../../download";
 import { withQuery } from "../../router";
-import { isActive } from "./attempts";
+import { isActive, nameLogFile } from "./attempts";
 import { LOG_LIMITS, LogBuffer } from "./log-buffer";
 
 const RENDER_INTERVAL_MS = 50;
@@ -20,6 +20,8 @@ export interface LogStream {
   notice?: string;
   error?: ApiError;
 }
+
+const identify = ({ id, runUid, pod }: Attempt) => ({ attempt: id, run: runUid, pod });
 
 function useTabHidden(): boolean {
   const [hidden, setHidden] = useState(document.hidden);
@@ -56,7 +58,7 @@ export function useLogStream(path: string, attempt: Attempt): LogStream {
 
     // A log has no offsets to resume from, so each connection fills a new buffer.
     async function read(follow: boolean) {
-      const query = { attempt: attempt.id, pod: attempt.pod, follow, tailLines: LOG_LIMITS.lines };
+      const query = { ...identify(attempt), follow, tailLines: LOG_LIMITS.lines };
       const response = await request(withQuery(path, query), { signal });
       update({
         status: "open",
@@ -65,7 +67,8 @@ export function useLogStream(path: string, attempt: Attempt): LogStream {
       });
       const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
       const buffer = new LogBuffer();
-      const show = () => buffer.total > 0 && update({ buffer });
+      buffer.dropped = Number(response.headers.get("X-Log-Skipped-Lines"));
+      const show = () => buffer.lines.length > 0 && update({ buffer });
       const catchUpTimer = setTimeout(show, CATCH_UP_MS);
       const deadline = Date.now() + CATCH_UP_MS;
       try {
@@ -97,7 +100,7 @@ export function useLogStream(path: string, attempt: Attempt): LogStream {
 }
 
 /** Saves the whole log. A plain link would lack the bearer token. */
-export async function downloadLog(path: string, attempt: Attempt, fileName: string) {
-  const response = await request(withQuery(path, { attempt: attempt.id, pod: attempt.pod }));
-  saveFile(fileName, await response.blob());
+export async function downloadLog(path: string, attempt: Attempt) {
+  const response = await request(withQuery(path, identify(attempt)));
+  saveFile(nameLogFile(attempt), await response.blob());
 }

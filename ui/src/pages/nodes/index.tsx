@@ -1,8 +1,8 @@
 import { usePoll } from "../../api/poll";
-import type { NodeList } from "../../api/types";
-import { Badge, Card, EmptyState, ErrorState, Loading, Warnings } from "../../components";
+import type { NodeList, WaitingGroup } from "../../api/types";
+import { Badge, Card, EmptyState, ErrorState, Loading, RunLink, Warnings } from "../../components";
 import { formatBytes, formatCores, formatCount, formatResources, pluralize } from "../../format";
-import { jobUrl, useTitle } from "../../router";
+import { useTitle } from "../../router";
 import "./nodes.css";
 
 type Node = NodeList["nodes"][number];
@@ -41,7 +41,11 @@ export function NodesPage() {
             </p>
           )}
           {data.waiting.map((group) => (
-            <WaitingRow key={`${group.namespace}/${group.kind}/${group.name}`} group={group} />
+            <WaitingRow
+              key={`${group.namespace}/${group.kind}/${group.name}`}
+              group={group}
+              jobs={data.jobs}
+            />
           ))}
         </Card>
       )}
@@ -138,7 +142,7 @@ function Meters({ name, format, capacity, bars }: MetersProps) {
   );
 }
 
-function WaitingRow({ group }: { group: NodeList["waiting"][number] }) {
+function WaitingRow({ group, jobs }: { group: WaitingGroup; jobs: NodeList["jobs"] }) {
   const { namespace, kind, name, requests } = group;
   const amounts = formatResources(requests);
   const [reason, ...preemption] = group.message.split(/ (?=preemption:)/);
@@ -146,9 +150,7 @@ function WaitingRow({ group }: { group: NodeList["waiting"][number] }) {
     <div class="node-row">
       <div>
         {kind === "Job" ? (
-          <a class="object-name" href={jobUrl(namespace, name)} data-row>
-            {name}
-          </a>
+          <RunLink namespace={namespace} name={name} jobs={jobs} />
         ) : (
           <span class="object-name">{name}</span>
         )}

@@ -1,10 +1,8 @@
-import type { DeviceUsage } from "../../api/types";
-import { Card } from "../../components";
+import type { DeviceHolder, Queue } from "../../api/types";
+import { Card, RunLink } from "../../components";
 import { formatCount, pluralize } from "../../format";
-import { jobUrl } from "../../router";
-import { ObjectLink } from "./ObjectLink";
 
-export function Devices({ devices }: { devices: DeviceUsage[] }) {
+export function Devices({ queue: { devices, jobs } }: { queue: Queue }) {
   return (
     <Card title="Devices" flush>
       <table class="queue-table">
@@ -40,7 +38,11 @@ export function Devices({ devices }: { devices: DeviceUsage[] }) {
               <td>
                 {holders.length === 0 && <span class="muted">No Jobs</span>}
                 {holders.map((holder) => (
-                  <Holder key={`${holder.namespace}/${holder.kind}/${holder.name}`} {...holder} />
+                  <Holder
+                    key={`${holder.namespace}/${holder.kind}/${holder.name}`}
+                    holder={holder}
+                    jobs={jobs}
+                  />
                 ))}
               </td>
             </tr>
@@ -51,14 +53,13 @@ export function Devices({ devices }: { devices: DeviceUsage[] }) {
   );
 }
 
-function Holder({ namespace, kind, name, count, devices }: DeviceUsage["holders"][number]) {
+function Holder({ holder, jobs }: { holder: DeviceHolder; jobs: Queue["jobs"] }) {
+  const { namespace, kind, name, count, devices } = holder;
   const names = devices.map((device) => `#${device.slice(device.indexOf("=") + 1)}`);
   return (
     <div class="device-holder">
       {kind === "Job" ? (
-        <ObjectLink namespace={namespace} href={jobUrl(namespace, name)}>
-          {name}
-        </ObjectLink>
+        <RunLink namespace={namespace} name={name} jobs={jobs} />
       ) : (
         <span class="object-name">
           {kind} {name}

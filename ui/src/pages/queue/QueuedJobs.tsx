@@ -1,8 +1,6 @@
 import type { Queue, RunningJob, WaitingJob } from "../../api/types";
-import { Card, RelativeTime, StateBadge } from "../../components";
+import { Card, RelativeTime, RunLink, StateBadge } from "../../components";
 import { formatCount } from "../../format";
-import { jobUrl } from "../../router";
-import { ObjectLink } from "./ObjectLink";
 
 type QueuedJob = Omit<RunningJob, "deadline"> & Partial<WaitingJob>;
 
@@ -30,6 +28,7 @@ export function QueuedJobs({ queue }: { queue: Queue }) {
             <tr>
               <th>Name</th>
               <th class="queue-wide">State</th>
+              <th class="numeric">Items</th>
               <th class="numeric">Running Pods</th>
               <th class="numeric">Waiting Pods</th>
               <th class="numeric">Created</th>
@@ -37,7 +36,7 @@ export function QueuedJobs({ queue }: { queue: Queue }) {
           </thead>
           <tbody>
             {jobs.map(([key, job]) => (
-              <Row key={key} job={job} command={queue.commands[key]} showOwner={hasOwners} />
+              <Row key={key} job={job} jobs={queue.jobs} showOwner={hasOwners} />
             ))}
           </tbody>
         </table>
@@ -46,15 +45,14 @@ export function QueuedJobs({ queue }: { queue: Queue }) {
   );
 }
 
-function Row(props: { job: QueuedJob; command?: string; showOwner: boolean }) {
-  const { job, command, showOwner } = props;
+function Row(props: { job: QueuedJob; jobs: Queue["jobs"]; showOwner: boolean }) {
+  const { job, jobs, showOwner } = props;
+  const row = jobs[formatKey(job)];
   return (
     <tr>
       <td>
-        <ObjectLink namespace={job.namespace} href={jobUrl(job.namespace, job.name)}>
-          {job.name}
-        </ObjectLink>
-        {command && <code class="small queue-command">{command}</code>}
+        <RunLink namespace={job.namespace} name={job.name} jobs={jobs} />
+        {row?.command && <code class="small queue-command">{row.command}</code>}
         <div class="small muted">
           {job.namespace}
           {showOwner && job.owner && job.owner !== job.namespace && ` · ${job.owner}`}
@@ -63,6 +61,9 @@ function Row(props: { job: QueuedJob; command?: string; showOwner: boolean }) {
       <td class="queue-wide">
         <StateBadge state={job.runningPods > 0 ? "Running" : "Waiting"} />
         {job.message && <div class="small">Waits for {job.message}</div>}
+      </td>
+      <td class="numeric" data-label="Items">
+        {row ? `${formatCount(row.succeeded)} / ${formatCount(row.completions ?? 1)}` : "–"}
       </td>
       <td class="numeric" data-label="Running Pods">
         {formatCount(job.runningPods)}

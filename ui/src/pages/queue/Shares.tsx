@@ -1,8 +1,7 @@
 import type { NamespaceUsage } from "../../api/types";
-import { Card } from "../../components";
+import { Card, ObjectLink } from "../../components";
 import { pluralize } from "../../format";
 import { withQuery } from "../../router";
-import { ObjectLink } from "./ObjectLink";
 import { computeFairShares } from "./fair-share";
 
 const percent = new Intl.NumberFormat("en-US", { style: "percent", maximumSignificantDigits: 2 });

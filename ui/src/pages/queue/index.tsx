@@ -4,6 +4,7 @@ import { Card, EmptyState, ErrorState, Loading, NamespaceFilter, Warnings } from
 import { useQuery, useTitle, withQuery } from "../../router";
 import { Devices } from "./Devices";
 import { QueuedJobs } from "./QueuedJobs";
+import { Reservations } from "./Reservations";
 import { Shares } from "./Shares";
 import "./queue.css";
 
@@ -30,7 +31,8 @@ export function QueuePage() {
       {data && data.namespaces.length > (namespace ? 0 : 1) && (
         <Shares namespaces={data.namespaces} />
       )}
-      {!!data?.devices.length && <Devices devices={data.devices} />}
+      {!!data?.reserved.length && <Reservations queue={data} />}
+      {!!data?.devices.length && <Devices queue={data} />}
     </>
   );
 }

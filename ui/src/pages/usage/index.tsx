@@ -43,7 +43,7 @@ export function UsagePage() {
   const path = withQuery("/usage", { since: `${days[0]}T00:00:00Z` });
   const { data, error } = usePoll<DailyUsage[]>(path, { intervalMs: INTERVAL_MS });
   const rows = data ?? [];
-  const scarcest = rows.some((row) => row.requested.gpu > 0) ? "gpu" : "cpu";
+  const scarcest = rows.some((row) => row.requested.gpu) ? "gpu" : "cpu";
   const [resource, resourceControl] = useChoice("resource", "Resource", RESOURCES, scarcest);
   const [by, groupingControl] = useChoice("by", "Group by", GROUPINGS, "user");
   const series = sumSeries(rows, by, resource);

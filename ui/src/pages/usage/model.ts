@@ -29,9 +29,10 @@ export function sumSeries(rows: DailyUsage[], by: Grouping, resource: Resource):
   for (const row of rows) {
     const name = row[by] || "(unknown)";
     const series = all.get(name) ?? { name, requested: 0, used: 0, byDay: new Map() };
-    series.requested += row.requested[resource];
-    series.used += row.used[resource];
-    series.byDay.set(row.day, (series.byDay.get(row.day) ?? 0) + row.requested[resource]);
+    const requested = row.requested[resource] ?? 0;
+    series.requested += requested;
+    series.used += row.used[resource] ?? 0;
+    series.byDay.set(row.day, (series.byDay.get(row.day) ?? 0) + requested);
     all.set(name, series);
   }
   return [...all.values()]
@@ -46,8 +47,15 @@ export function formatCsv(rows: DailyUsage[]): string {
   // The apostrophe keeps a spreadsheet from evaluating a name as a formula.
   const quote = (text: string) => `"${text.replace(/^[=+@-]/, "'$&").replaceAll('"', '""')}"`;
   const lines = rows.map(({ day, namespace, user, requested, used }) => {
-    const hours = [requested.cpu, used.cpu, requested.memory, used.memory, requested.gpu];
-    return [day, namespace, quote(user), ...hours.map((value) => value.toFixed(6))].join(",");
+    // As in `piecework usage`, use that was not measured is an empty cell.
+    const hours = [
+      requested.cpu ?? 0,
+      used.cpu,
+      requested.memory ?? 0,
+      used.memory,
+      requested.gpu ?? 0,
+    ];
+    return [day, namespace, quote(user), ...hours.map((value) => value?.toFixed(6))].join(",");
   });
   return [header, ...lines, ""].join("\n");
 }

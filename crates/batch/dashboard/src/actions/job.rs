@@ -1,32 +1,34 @@
-//! Changes to an existing Job. Each write names its UID, so it cannot affect a newer namesake.
+//! Changes to a Job with its reruns.
+//!
+//! The path has the UID of any of its runs, and each write has that of the run that it changes. So
+//! an action reaches a rerun that the page has not seen yet, but never a later Job of that name.
 
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, State};
 use k8s_openapi::api::batch::v1::Job;
-use kube::ResourceExt;
-use piecework_batch_api::sweep::Continuation;
 use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     control::{self, request_cancellation},
     history::HistoryClient,
     object::requests,
+    sweep::Sweep,
 };
+use piecework_reconcile::job::conditions::is_finished;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{ActionResponse, perform};
-use crate::{
-    ApiError, Gateway,
-    error::JsonBody,
-    views::{job_ref::find_job, runs::list_existing_runs},
-};
+use crate::{ApiError, Gateway, error::JsonBody, views::job_ref::find_sweep};
+
+/// A namespace and a UID.
+type JobTarget = Path<(String, String)>;
 
 pub(super) async fn set_suspended<const SUSPEND: bool>(
     State(gateway): State<Gateway>,
     target: JobTarget,
 ) -> ActionResponse {
     perform(gateway, async move |client| {
-        let job = find_live_job(client, target).await?;
-        client.report(&control::set_job_suspended(client, &job, SUSPEND).await?);
+        let sweep = find_target(client, target).await?;
+        client.report(&control::set_job_suspended(client, require_newest(&sweep)?, SUSPEND).await?);
         Ok(Vec::new())
     })
     .await
@@ -45,10 +47,10 @@ pub(super) async fn scale(
 ) -> ActionResponse {
     let parallelism = body?.parallelism;
     perform(gateway, async move |client| {
-        let job = find_live_job(client, target).await?;
-        requests::patch_job_spec(client, &job, json!({"parallelism": parallelism})).await?;
-        let name = job.name_any();
-        client.report(&format!("job/{name} has parallelism {parallelism}"));
+        let sweep = find_target(client, target).await?;
+        let spec = json!({"parallelism": parallelism});
+        requests::patch_job_spec(client, require_newest(&sweep)?, spec).await?;
+        client.report(&format!("job/{} has parallelism {parallelism}", sweep.name()));
         Ok(Vec::new())
     })
     .await
@@ -56,50 +58,56 @@ pub(super) async fn scale(
 
 pub(super) async fn cancel(State(gateway): State<Gateway>, target: JobTarget) -> ActionResponse {
     perform(gateway, async move |client| {
-        let job = find_live_job(client, target).await?;
+        let sweep = find_target(client, target).await?;
+        let job = require_newest(&sweep)?;
         let history = HistoryClient::discover_on_server(client).await?;
-        client.report(&request_cancellation(client, &job, history.as_ref()).await?);
+        match request_cancellation(client, job, history.as_ref()).await? {
+            answer if is_finished(job) => client.warn(&format!("{answer}; nothing was cancelled")),
+            answer => client.report(&answer),
+        }
         Ok(Vec::new())
     })
     .await
 }
 
-/// Given the UID of an original Job, which may be gone, also deletes its reruns.
 pub(super) async fn delete(State(gateway): State<Gateway>, target: JobTarget) -> ActionResponse {
-    perform(gateway.clone(), async move |client| {
-        let (Path((namespace, uid)), _) = &target;
-        let mut jobs = Vec::new();
-        for run in list_existing_runs(&gateway, namespace, uid).await? {
-            let job = find_job(client, namespace, &run.run_name).await?;
-            jobs.extend(job.filter(|job| job.metadata.uid.as_ref() == Some(&run.uid)));
+    perform(gateway, async move |client| {
+        let sweep = find_target(client, target).await?;
+        let mut runs = Vec::new();
+        for uid in sweep.uids.values() {
+            match sweep.reader.get(uid).await {
+                Err(failure) if failure.is_not_found() => {}
+                run => runs.push(run?),
+            }
         }
-        if jobs.is_empty() {
-            jobs.push(find_live_job(client, target).await?);
+        runs.retain(|run| run.exists);
+        if runs.is_empty() {
+            return Err(describe_absence(&sweep));
         }
-        for job in &jobs {
-            requests::delete_job(client, job).await?;
+        for run in &runs {
+            requests::delete_job(client, &run.job).await?;
         }
-        client.report(&format!("job/{} deleted", Continuation::from_job(&jobs[0]).name));
+        client.report(&format!("job/{} deleted", sweep.name()));
         Ok(Vec::new())
     })
     .await
 }
 
-/// The path has the Job's name, or its UID if the query has the name. The API cannot get by UID.
-type JobTarget = (Path<(String, String)>, Query<NameQuery>);
-
-#[derive(Deserialize)]
-pub(super) struct NameQuery {
-    name: Option<String>,
+async fn find_target(
+    client: &ApiClient,
+    Path((namespace, uid)): JobTarget,
+) -> Result<Sweep, ApiError> {
+    let (sweep, _) = find_sweep(client, &namespace, &uid).await?;
+    match sweep.uids.values().any(|known| *known == uid) {
+        true => Ok(sweep),
+        false => Err(ApiError::not_found(format!("no Job has the UID {uid}; reload the page"))),
+    }
 }
 
-async fn find_live_job(client: &ApiClient, target: JobTarget) -> Result<Job, ApiError> {
-    let (Path((namespace, reference)), Query(NameQuery { name })) = target;
-    let Some(name) = name else {
-        return Ok(requests::get_job(client, &namespace, &reference).await?);
-    };
-    let job = find_job(client, &namespace, &name).await?;
-    job.filter(|job| job.metadata.uid.as_ref() == Some(&reference)).ok_or_else(|| {
-        ApiError::not_found(format!("job/{reference} is not on the server; it may be deleted"))
-    })
+fn require_newest(sweep: &Sweep) -> Result<&Job, ApiError> {
+    sweep.newest.exists.then_some(&sweep.newest.job).ok_or_else(|| describe_absence(sweep))
+}
+
+fn describe_absence(sweep: &Sweep) -> ApiError {
+    ApiError::not_found(format!("job/{} is only in the history; nothing was changed", sweep.name()))
 }

@@ -50,6 +50,7 @@ pub(crate) struct ActionResult {
 struct CreatedJob {
     namespace: String,
     name: String,
+    uid: String,
 }
 
 impl ActionResult {
@@ -65,6 +66,7 @@ impl ActionResult {
         let created = jobs.iter().map(|job| CreatedJob {
             namespace: job.namespace().unwrap_or_default(),
             name: job.name_any(),
+            uid: job.uid().unwrap_or_default(),
         });
         Self { message: messages.join("; "), created: created.collect(), warnings }
     }

@@ -1,29 +1,33 @@
-//! The newest attempts of a Job, merged from its Pods and its history.
+//! The newest attempts of a sweep, merged from its Pods and its history.
+//!
+//! An item has the attempts of the run that decides it, under its index in the sweep.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use axum::{
     Json, Router,
-    extract::{Path, Query, State},
+    extract::{Path, Query, State, rejection::QueryRejection},
     routing::get,
 };
 use k8s_openapi::api::core::v1::Event;
 use piecework_batch_api::{
     history::{Attempt, ContainerRole, JobOutcome},
-    items::{Parameters, batch::BatchSize},
+    items::{ItemIndexes, Parameters, batch::BatchSize},
 };
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure, append_query},
 };
-use piecework_jobs::history::AttemptFilter;
+use piecework_jobs::{history::AttemptFilter, object::access::job_spec};
 use serde::{Deserialize, Serialize};
 
 use super::{
     job_ref::{self, ResolvedJob},
+    job_row::JobRow,
     live_attempts::{AttemptState, MAX_PODS, ObservedAttempt, PodSample, UNFINISHED, sample_pods},
     phases::{Phase, build_phases, find_back_off_start, remove_shared_phases},
-    runs::find_earlier_items,
+    runs::find_earlier_parts,
+    warnings::Warnings,
 };
 use crate::{ApiError, Gateway};
 
@@ -36,15 +40,18 @@ pub fn routes() -> Router<Gateway> {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct AttemptQuery {
     index: Option<u32>,
     pod: Option<String>,
     #[serde(default)]
     failed: bool,
     limit: Option<usize>,
-    /// Adds the attempts of the items that this run leaves to earlier ones.
+    /// The UID of an earlier run, to show the sweep as it was then.
+    run: Option<String>,
+    /// Leaves out the items that earlier runs decide.
     #[serde(default)]
-    earlier: bool,
+    last_run_only: bool,
 }
 
 /// GET /namespaces/NAMESPACE/jobs/JOB/attempts, live and archived, newest first.
@@ -52,9 +59,10 @@ struct AttemptQuery {
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct AttemptList {
+    job: JobRow,
     attempts: Vec<AttemptRow>,
     has_more: bool,
-    warnings: Vec<String>,
+    warnings: Warnings,
 }
 
 #[derive(Serialize)]
@@ -62,9 +70,7 @@ pub(crate) struct AttemptList {
 #[cfg_attr(test, derive(ts_rs::TS), ts(rename = "Attempt", optional_fields))]
 struct AttemptRow {
     id: String,
-    /// Set if the attempt belongs to an earlier run.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    run_uid: Option<String>,
+    run_uid: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,97 +106,110 @@ struct ArchivedAttempts {
 
 async fn list_attempts(
     State(gateway): State<Gateway>,
-    Path((namespace, reference)): Path<(String, String)>,
-    Query(query): Query<AttemptQuery>,
+    Path(target): Path<(String, String)>,
+    query: Result<Query<AttemptQuery>, QueryRejection>,
 ) -> Result<Json<AttemptList>, ApiError> {
-    let client = gateway.api();
-    let mut job = job_ref::resolve(&gateway, &namespace, &reference).await?;
+    let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let job = job_ref::resolve(&gateway.api(), target, query.run).await?;
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
+    // The attempts of a Job without indexes have none, although `results` calls its item 0.
+    let is_indexed = ItemIndexes::from_job(&job.run.job).is_some();
+    let index = query.index.filter(|index| is_indexed || *index > 0);
     let pod = query.pod.filter(|name| !name.is_empty());
-    let filter = AttemptFilter { index: query.index, pod, failed: query.failed };
-    let mut warnings = Vec::from_iter(describe_dropped(&job));
-
-    // Pods come first, because an attempt is archived before its Pod shows that it has finished.
-    let mut live = read_live(&client, &job, &filter).await;
-    let archived = match read_archived(&job, &filter, limit).await {
-        Ok(archived) => archived,
-        Err(failure) if job.archived => return Err(failure.into()),
-        Err(failure) => {
-            warnings.push(format!("Cannot read the history: {}", ApiError::from(failure).message));
-            job.archive = None;
-            live = read_live(&client, &job, &filter).await;
-            ArchivedAttempts::default()
-        }
+    let filter = AttemptFilter { index, pod, failed: query.failed };
+    let parts = match query.last_run_only {
+        true => Default::default(),
+        false => find_earlier_parts(&gateway, &job).await?,
     };
-    let mut live = match live {
-        Err(failure) if job.archive.is_some() => {
-            let cause = ApiError::from(failure).message;
-            warnings.push(format!("Only finished attempts are shown: {cause}"));
-            PodSample::default()
-        }
-        live => live?,
+    let mut list = AttemptList {
+        job: JobRow::from_snapshot(&job.to_snapshot()),
+        attempts: Vec::new(),
+        has_more: false,
+        warnings: Warnings::default(),
     };
-    if job.archive.is_none() {
-        warnings.push("Without history, attempts come from a sample of existing Pods.".to_owned());
-    }
-    add_pull_starts(&client, &namespace, &mut live.attempts).await;
-
-    let attempts = merge(live.attempts, archived.newest);
-    let has_more = live.has_more || archived.has_more || attempts.len() > limit;
-    let mut finished = BTreeMap::<_, Vec<_>>::new();
-    let ended = attempts.iter().filter(|observed| observed.is_finished());
-    for attempt in ended.map(|observed| &observed.attempt).chain(&archived.failures) {
-        finished.entry(attempt.index).or_default().push(attempt);
-    }
-    let parameters = Parameters::from_job(&job.job);
-    let has_batches = BatchSize::from_job(&job.job).is_some();
-    // Without indexes, a Pod's predecessor is known only if Pods run one at a time.
-    let is_serial =
-        !filter.failed && job.job.spec.as_ref().is_some_and(|spec| spec.parallelism == Some(1));
-    let rows = select(&attempts, limit).map(|observed| {
-        let attempt = &observed.attempt;
-        let earlier = finished.get(&attempt.index).map(Vec::as_slice).unwrap_or_default();
-        let back_off = find_back_off_start(attempt, earlier, is_serial || attempt.index.is_some());
-        let mut phases = build_phases(observed, back_off);
-        if has_batches {
-            remove_shared_phases(attempt, &mut phases);
+    let sweep = job.sweep.clone();
+    list.add_run(job, &filter, limit).await?;
+    for part in parts.iter().filter(|part| index.is_none_or(|index| part.indexes.contains(index))) {
+        if list.attempts.len() > limit {
+            break;
         }
-        build_row(observed, phases, &parameters)
-    });
-    let mut list = AttemptList { attempts: rows.collect(), has_more, warnings };
-    if query.earlier && filter.index.is_none() {
-        add_earlier_attempts(&gateway, &job, &filter, limit, &mut list).await?;
-    }
-    Ok(Json(list))
-}
-
-/// Fills the list up to `limit` with attempts of earlier runs, under the indexes of the sweep.
-async fn add_earlier_attempts(
-    gateway: &Gateway,
-    job: &ResolvedJob,
-    filter: &AttemptFilter,
-    limit: usize,
-    list: &mut AttemptList,
-) -> Result<(), ApiError> {
-    let Some((history, _)) = &job.archive else { return Ok(()) };
-    let earlier = find_earlier_items(gateway, &job.summarize()).await?;
-    for part in earlier.parts.iter().filter(|part| !part.indexes.is_empty()) {
-        let run = &part.run;
-        let page = history.list_newest_attempts(&run.identify_record(), filter, limit).await?;
-        list.has_more |= page.metadata.continue_token.is_some();
+        let index = index.map(|index| part.find_own_index(index));
+        let run = ResolvedJob::open(sweep.clone(), part.run.clone()).await?;
+        let start = list.attempts.len();
+        list.add_run(run, &AttemptFilter { index, ..filter.clone() }, limit).await?;
         let indexes = part.map_own_indexes();
-        let parameters = Parameters::from_job(&run.job);
-        for entry in page.items.into_iter().filter(|entry| is_work(&entry.attempt)) {
-            let Some(index) = indexes.get(&entry.attempt.index.unwrap_or(0)) else { continue };
-            let observed = ObservedAttempt::from_finished(entry.attempt);
-            let row = build_row(&observed, build_phases(&observed, None), &parameters);
-            let run_uid = Some(run.uid().to_owned());
-            list.attempts.push(AttemptRow { index: row.index.map(|_| *index), run_uid, ..row });
+        for row in list.attempts.split_off(start) {
+            if let Some(index) = indexes.get(&row.index.unwrap_or(0)) {
+                list.attempts.push(AttemptRow { index: row.index.map(|_| *index), ..row });
+            }
         }
     }
     list.has_more |= list.attempts.len() > limit;
     list.attempts.truncate(limit);
-    Ok(())
+    Ok(Json(list))
+}
+
+impl AttemptList {
+    /// Appends up to `limit` attempts of one run, under its own indexes.
+    async fn add_run(
+        &mut self,
+        mut job: ResolvedJob,
+        filter: &AttemptFilter,
+        limit: usize,
+    ) -> Result<(), ApiError> {
+        let warnings = &mut self.warnings;
+        warnings.0.extend(describe_dropped(&job));
+        // Pods come first, because an attempt is archived before its Pod shows that it has ended.
+        let mut live = read_live(&job, filter).await;
+        let archived = match read_archived(&job, filter, limit).await {
+            Ok(archived) => archived,
+            Err(failure) if !job.run.exists => return Err(failure.into()),
+            Err(failure) => {
+                warnings.add_failure("the history", &failure.into());
+                job.archive = None;
+                live = read_live(&job, filter).await;
+                ArchivedAttempts::default()
+            }
+        };
+        let mut live = match live {
+            Err(failure) if job.archive.is_some() => {
+                let cause = ApiError::from(failure).message;
+                warnings.add(format!("Only finished attempts are shown: {cause}"));
+                PodSample::default()
+            }
+            live => live?,
+        };
+        if job.archive.is_none() {
+            warnings.add("Without history, attempts come from a sample of existing Pods.");
+        }
+        let reader = &job.sweep.reader;
+        add_pull_starts(&reader.client, &reader.namespace, &mut live.attempts).await;
+
+        let attempts = merge(live.attempts, archived.newest);
+        self.has_more |= live.has_more || archived.has_more || attempts.len() > limit;
+        let mut finished = BTreeMap::<_, Vec<_>>::new();
+        let ended = attempts.iter().filter(|observed| observed.is_finished());
+        for attempt in ended.map(|observed| &observed.attempt).chain(&archived.failures) {
+            finished.entry(attempt.index).or_default().push(attempt);
+        }
+        let run = &job.run;
+        let parameters = Parameters::from_job(&run.job);
+        let has_batches = BatchSize::from_job(&run.job).is_some();
+        // Without indexes, a Pod's predecessor is known only if Pods run one at a time.
+        let is_serial = !filter.failed && job_spec(&run.job).parallelism == Some(1);
+        self.attempts.extend(select(&attempts, limit).map(|observed| {
+            let attempt = &observed.attempt;
+            let earlier = finished.get(&attempt.index).map(Vec::as_slice).unwrap_or_default();
+            let is_one_item = is_serial || attempt.index.is_some();
+            let back_off = find_back_off_start(attempt, earlier, is_one_item);
+            let mut phases = build_phases(observed, back_off);
+            if has_batches {
+                remove_shared_phases(attempt, &mut phases);
+            }
+            build_row(run.uid(), observed, phases, &parameters)
+        }));
+        Ok(())
+    }
 }
 
 /// Returns a warning if retention has removed attempts of the Job.
@@ -203,7 +222,6 @@ pub fn describe_dropped(job: &ResolvedJob) -> Option<String> {
 
 /// Reads the Pods that can have attempts which the history lacks.
 pub(super) async fn read_live(
-    client: &ApiClient,
     job: &ResolvedJob,
     filter: &AttemptFilter,
 ) -> Result<PodSample, Failure> {
@@ -216,10 +234,10 @@ pub(super) async fn read_live(
         }
         Some(_) => return Ok(PodSample::default()),
     };
-    let mut sample = sample_pods(client, job, filter, fields).await?;
+    let mut sample = sample_pods(job, filter, fields).await?;
     if sample.has_more {
         let fields = format!("status.phase={preferred_phase}");
-        sample.attempts.extend(sample_pods(client, job, filter, &fields).await?.attempts);
+        sample.attempts.extend(sample_pods(job, filter, &fields).await?.attempts);
     }
     Ok(sample)
 }
@@ -305,6 +323,7 @@ fn select(attempts: &[ObservedAttempt], limit: usize) -> impl Iterator<Item = &O
 }
 
 fn build_row(
+    run_uid: &str,
     observed: &ObservedAttempt,
     phases: Vec<Phase>,
     parameters: &Parameters,
@@ -312,7 +331,7 @@ fn build_row(
     let attempt = observed.attempt.clone();
     AttemptRow {
         id: attempt.id(),
-        run_uid: None,
+        run_uid: run_uid.to_owned(),
         index: attempt.index,
         input: attempt.input.map(|input| parameters.describe(&input)),
         pod: attempt.pod,

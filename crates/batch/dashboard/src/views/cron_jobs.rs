@@ -1,6 +1,6 @@
 //! The list of CronJobs with their next runs and recent Jobs.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use axum::{
     Json, Router,
@@ -16,7 +16,7 @@ use piecework_reconcile::cron::{Settings, resolve_run_times};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    job_row::{JobEntry, JobRow, sort_newest_first},
+    job_row::{JobEntry, JobRow, group_runs, merge_runs},
     namespaces::list_permitted,
     warnings::Warnings,
 };
@@ -74,18 +74,17 @@ async fn list_cron_jobs(
     let list = |namespace| caches.list_cron_jobs(&client, namespace);
     let (cron_jobs, namespace) =
         list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, list).await?;
-    let zone = find_server_zone(&gateway);
+    // The API does not publish the server's time zone, so this assumes what `why` does.
+    let zone = TimeZone::try_system().unwrap_or(TimeZone::UTC);
     let now = SystemClock.now();
-    let mut rows: Vec<_> = cron_jobs
-        .iter()
-        .map(|cron_job| build_row(cron_job, zone.as_ref(), now, &mut warnings))
-        .collect();
+    let mut rows: Vec<_> =
+        cron_jobs.iter().map(|cron_job| build_row(cron_job, &zone, now, &mut warnings)).collect();
     rows.sort_by_cached_key(|row| (row.namespace.clone(), row.name.clone()));
     if !rows.is_empty() {
         match caches.list_jobs(&client, namespace).await {
             Ok(mut jobs) => {
                 caches.records.append_archived(&gateway, namespace, &mut jobs, &mut warnings).await;
-                add_recent_jobs(&mut rows, jobs);
+                add_recent_jobs(&mut rows, &jobs);
             }
             Err(error) => warnings.add_failure("Jobs", &error),
         }
@@ -93,17 +92,9 @@ async fn list_cron_jobs(
     Ok(Json(CronJobList { cron_jobs: rows, warnings }))
 }
 
-/// The API does not publish the server's time zone, so it is known only on the same host.
-fn find_server_zone(gateway: &Gateway) -> Option<TimeZone> {
-    let url = gateway.server.parse::<http::Uri>().unwrap_or_default();
-    let host = url.scheme().and(url.host()).unwrap_or("localhost").trim_matches(['[', ']']);
-    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    is_local.then(|| TimeZone::try_system().unwrap_or(TimeZone::UTC))
-}
-
 fn build_row(
     cron_job: &CronJob,
-    server_zone: Option<&TimeZone>,
+    local_zone: &TimeZone,
     now: Timestamp,
     warnings: &mut Warnings,
 ) -> CronJobRow {
@@ -119,11 +110,10 @@ fn build_row(
         next_runs: Vec::new(),
         recent_jobs: Vec::new(),
     };
-    if server_zone.is_none() && spec.time_zone.is_none() && !mentions_zone(&spec.schedule) {
-        warnings.add("For CronJobs without a timeZone, the server is assumed to use UTC.");
+    if spec.time_zone.is_none() && !mentions_zone(&spec.schedule) {
+        warnings.add("Without a timeZone, the server's applies. This assumes that it is yours.");
     }
-    let local_zone = server_zone.cloned().unwrap_or(TimeZone::UTC);
-    match resolve_run_times(cron_job, &Settings { local_zone }) {
+    match resolve_run_times(cron_job, &Settings { local_zone: local_zone.clone() }) {
         Ok(times) => {
             row.time_zone = times.zone.iana_name().unwrap_or("UTC").into();
             if !row.suspended {
@@ -139,9 +129,11 @@ fn build_row(
     row
 }
 
-fn add_recent_jobs(rows: &mut [CronJobRow], mut jobs: Vec<Arc<JobEntry>>) {
-    jobs.retain(|job| job.row.cron_job.is_some());
-    sort_newest_first(&mut jobs);
+fn add_recent_jobs(rows: &mut [CronJobRow], jobs: &[Arc<JobEntry>]) {
+    let mut sweeps = Vec::from_iter(group_runs(jobs).filter(|runs| runs[0].row.cron_job.is_some()));
+    // Rerunning an old Job does not make it the schedule's latest.
+    sweeps.sort_by_key(|runs| Reverse((runs[0].row.created_at, &runs[0].row.name)));
+    let jobs = Vec::from_iter(sweeps.iter().filter_map(|runs| merge_runs(runs)));
     let mut recent: BTreeMap<_, _> = rows
         .iter_mut()
         .map(|row| ((&row.namespace, Some(&row.name)), &mut row.recent_jobs))
@@ -157,6 +149,8 @@ fn add_recent_jobs(rows: &mut [CronJobRow], mut jobs: Vec<Arc<JobEntry>>) {
 
 #[cfg(test)]
 mod tests {
+    use piecework_batch_api::history::{JobOutcome, JobRecord};
+
     use super::*;
 
     fn build(schedule: &str, zone: Option<&str>, suspend: bool) -> (CronJobRow, Vec<String>) {
@@ -166,7 +160,7 @@ mod tests {
         cron_job.spec.time_zone = zone.map(Into::into);
         cron_job.spec.suspend = Some(suspend);
         let now = "2026-03-28T00:00:00Z".parse().unwrap();
-        (build_row(&cron_job, None, now, &mut warnings), warnings.0)
+        (build_row(&cron_job, &TimeZone::UTC, now, &mut warnings), warnings.0)
     }
 
     #[test]
@@ -184,8 +178,32 @@ mod tests {
     }
 
     #[test]
+    fn a_run_keeps_its_place_and_takes_the_outcome_of_its_rerun() {
+        let jobs = [
+            ("c-1", JobOutcome::Failed),
+            ("c-2", JobOutcome::Failed),
+            ("c-1-rerun-1", JobOutcome::Complete),
+        ];
+        let jobs = (0..).zip(jobs).map(|(second, (name, outcome))| {
+            let mut record = JobRecord { outcome, ..JobRecord::default() };
+            record.metadata.name = name.into();
+            record.metadata.uid = name.into();
+            record.metadata.creation_timestamp = Timestamp::from_second(second).unwrap();
+            record.rerun_of = name.strip_suffix("-rerun-1").map(Into::into);
+            record.cron_job = record.rerun_of.is_none().then(|| "c".into());
+            Arc::new(JobEntry::from_record(&record))
+        });
+        let jobs = Vec::from_iter(jobs);
+        let mut rows = [CronJobRow { name: "c".into(), ..build("@daily", None, false).0 }];
+        add_recent_jobs(&mut rows, &jobs);
+        let recent = rows[0].recent_jobs.iter().map(|job| format!("{} {}", job.name, job.state));
+        assert_eq!(Vec::from_iter(recent), ["c-2 Failed", "c-1 Complete"]);
+        assert!(jobs[0].matches("cronjob=c") && !jobs[0].matches("cronjob=c-1"));
+    }
+
+    #[test]
     fn warns_about_unknown_zones_and_invalid_schedules() {
-        assert!(build("@daily", None, false).1[0].contains("assumed to use UTC"));
+        assert!(build("@daily", None, false).1[0].contains("assumes that it is yours"));
         assert!(build("often", Some("UTC"), false).1[0].contains("unparseable"));
     }
 }

@@ -26,12 +26,12 @@ use piecework_manifests::yaml;
 use serde::Serialize;
 
 use super::{
-    index_sets::{IndexSets, ItemActivity},
-    job_ref::resolve_with,
+    index_sets::{IndexSets, ItemActivity, find_recorded_states},
+    job_ref::resolve,
     job_row::{JobEntry, JobRow},
     nodes::find_running_since,
     rerun_offer,
-    runs::{find_earlier_items, list_existing_runs, list_runs},
+    runs::{list_existing_runs, list_runs},
     warnings::Warnings,
     workload::Workload,
 };
@@ -119,17 +119,13 @@ pub fn routes() -> Router<Gateway> {
 
 async fn get_job(
     State(gateway): State<Gateway>,
-    Path((namespace, reference)): Path<(String, String)>,
+    Path(target): Path<(String, String)>,
 ) -> Result<Json<JobDetail>, ApiError> {
     let client = gateway.api();
-    let mut resolved = resolve_with(&gateway, &client, &namespace, &reference).await?;
-    let mut warnings = Warnings::default();
+    let resolved = resolve(&client, target, None).await?;
+    let namespace = resolved.sweep.reader.namespace.clone();
+    let mut warnings = resolved.warnings.clone();
     let runs = warnings.recover("the reruns", list_runs(&gateway, &resolved).await);
-    if let Some(newest) = runs.last()
-        && newest.run_number > Continuation::from_job(&resolved.job).number
-    {
-        resolved = resolve_with(&gateway, &client, &namespace, &newest.uid).await?;
-    }
     let mut snapshot = JobSnapshot { now: SystemClock.now(), ..resolved.to_snapshot() };
     snapshot.job.metadata.managed_fields = None;
     let needs_namespace = namespace != "default" || namespace != gateway.default_namespace;
@@ -143,10 +139,11 @@ async fn get_job(
     row.state = diagnosis.explanation.state;
     row.started_at = row.started_at.into_iter().chain(diagnosis.running_since).min();
     gateway.caches.rates.update([&mut row], snapshot.now);
+    // Only the original belongs to its CronJob.
+    row.cron_job = row.cron_job.or_else(|| runs.first()?.cron_job.clone());
 
-    let earlier = warnings.recover("the earlier runs", find_earlier_items(&gateway, &row).await);
-    warnings.0.extend_from_slice(&diagnosis.warnings.0);
-    for warning in resolved.warnings.into_iter().chain(client.warnings()) {
+    let recorded = warnings.recover("the items", find_recorded_states(&gateway, &resolved).await);
+    for warning in diagnosis.warnings.0.iter().cloned().chain(client.warnings()) {
         warnings.add(warning);
     }
     let can_cancel = control::can_cancel(&snapshot.job);
@@ -167,7 +164,7 @@ async fn get_job(
     }
     Ok(Json(JobDetail {
         explanation: Explanation { state: row.state, ..diagnosis.explanation.clone() },
-        indexes: IndexSets::new(&snapshot.job, &diagnosis.activity, &earlier, row.has_ended()),
+        indexes: IndexSets::from_run(&resolved, &recorded, &diagnosis.activity),
         actions,
         rerun_command,
         runs,

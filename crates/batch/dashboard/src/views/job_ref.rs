@@ -1,163 +1,101 @@
-//! Resolves the name or UID in a request path to a Job and its record.
+//! Resolves the name or UID in a request path to a sweep, as the commands do.
 
-use k8s_openapi::api::batch::v1::Job;
-use piecework_batch_api::history::{JobOutcome, JobRecord};
+use std::sync::Arc;
+
+use piecework_batch_api::history::JobRecord;
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::JobSnapshot;
 use piecework_jobs::{
     history::HistoryClient,
-    object::requests,
     results::source::{JobSource, Patience},
+    sweep::{Sweep, SweepRun},
 };
-use piecework_reconcile::{job::conditions::is_finished, ownership};
 
-use super::{job_row::JobRow, warnings::Warnings};
-use crate::{ApiError, Gateway};
+use super::warnings::Warnings;
+use crate::{ApiError, blocking::run_on_thread};
 
-/// The length of a UUID, which is the format of UIDs.
-const UID_LENGTH: usize = 36;
-
-/// A Job that exists, is recorded in the history, or both.
+/// One run of a sweep, with its record.
 pub struct ResolvedJob {
-    pub namespace: String,
-    pub name: String,
-    /// The Job, or its last recorded state.
-    pub job: Job,
-    /// The Job exists only in the history. Another Job may have its name.
-    pub archived: bool,
+    pub sweep: Arc<Sweep>,
+    pub run: SweepRun,
     /// `None` if there is no record that the user can read. The record's `job` is unset.
     pub archive: Option<(HistoryClient, JobRecord)>,
     /// Why `archive` is missing.
-    pub warnings: Vec<String>,
+    pub warnings: Warnings,
 }
 
 impl ResolvedJob {
+    /// Reads the record of `run`, which is optional while its Job exists.
+    pub(super) async fn open(sweep: Arc<Sweep>, run: SweepRun) -> Result<Self, Failure> {
+        let mut warnings = Warnings::default();
+        let mut archive = None;
+        if let Some(history) = sweep.reader.history.clone() {
+            match history.get(&sweep.reader.namespace, run.uid()).await {
+                Ok(record) => archive = Some((history, JobRecord { job: None, ..record })),
+                Err(failure) if run.exists => warnings.add_history_failure(Some(failure.into())),
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(Self { sweep, run, archive, warnings })
+    }
+
     /// Returns a snapshot of only the Job and its record.
     pub(super) fn to_snapshot(&self) -> JobSnapshot {
         JobSnapshot {
-            job: self.job.clone(),
-            is_archived: self.archived,
+            job: self.run.job.clone(),
+            is_archived: !self.run.exists,
             record: self.archive.as_ref().map(|(_, record)| record.clone()),
             ..JobSnapshot::default()
         }
     }
 
-    pub(super) fn summarize(&self) -> JobRow {
-        JobRow::from_snapshot(&self.to_snapshot())
-    }
-
     /// Opens the source of its results. It does not wait for an outage, because a browser retries.
-    pub(super) async fn open_source(&self, client: &ApiClient) -> Result<JobSource, Failure> {
-        let is_active = match &self.archive {
-            Some((_, record)) if self.archived => record.outcome == JobOutcome::Active,
-            _ => !is_finished(&self.job),
-        };
+    pub(super) async fn open_source(&self) -> Result<JobSource, Failure> {
+        let client = &self.sweep.reader.client;
         let history = self.archive.as_ref().map(|(history, _)| history);
-        JobSource::open(client, history, &self.job, is_active, Patience::None).await
+        JobSource::open(client, history, &self.run.job, self.run.is_active(), Patience::None).await
     }
 
-    fn new(job: Job) -> Self {
-        Self {
-            namespace: job.metadata.namespace.clone().unwrap_or_default(),
-            name: job.metadata.name.clone().unwrap_or_default(),
-            job,
-            archived: false,
-            archive: None,
-            warnings: Vec::new(),
-        }
+    /// Returns a text that changes whenever the items of a run that has ended can have.
+    pub(super) fn format_version(&self) -> String {
+        let record = self.archive.as_ref().map(|(_, record)| (&record.totals, &record.dropped));
+        format!("{:?}/{record:?}", self.run.job.metadata.resource_version)
     }
 }
 
-/// Finds a Job by name or UID. A name selects the existing Job, or else the newest record.
-///
-/// # Errors
-///
-/// Fails if there is neither a Job nor a record, or if the user cannot read Jobs.
+/// Returns the sweep that `reference` means, as of its newest run. Also returns the failure of a
+/// history that had to be left out.
+pub async fn find_sweep(
+    client: &ApiClient,
+    namespace: &str,
+    reference: &str,
+) -> Result<(Sweep, Option<Failure>), Failure> {
+    let (sweep, failure) = Sweep::find_available(client, namespace, reference).await?;
+    Ok((sweep.advance().await?, failure))
+}
+
+/// Returns the newest run of the sweep that `reference` means. With `as_of`, returns the run with
+/// that UID instead, and the sweep as it was then.
 pub async fn resolve(
-    gateway: &Gateway,
-    namespace: &str,
-    reference: &str,
-) -> Result<ResolvedJob, ApiError> {
-    resolve_with(gateway, &gateway.api(), namespace, reference).await
-}
-
-/// Like [`resolve`], for a caller that collects the server's warnings from `client`.
-///
-/// # Errors
-///
-/// See [`resolve`].
-pub async fn resolve_with(
-    gateway: &Gateway,
     client: &ApiClient,
-    namespace: &str,
-    reference: &str,
+    (namespace, reference): (String, String),
+    as_of: Option<String>,
 ) -> Result<ResolvedJob, ApiError> {
-    let named = find_job(client, namespace, reference).await?;
-    let history = HistoryClient::discover(client).await?;
-    let has_history = history.is_some();
-    // Without a history, the request fails as it does for a Job without a record.
-    let history = history.unwrap_or_else(|| HistoryClient::on_server(client));
-    let key = named.as_ref().map_or(reference, |job| ownership::uid(&job.metadata));
-    let failure = match history.get(namespace, key).await {
-        Ok(mut record) => {
-            let live = match named {
-                None => find_job(client, namespace, &record.metadata.name).await?,
-                job => job,
-            };
-            let live = live.filter(|job| ownership::uid(&job.metadata) == record.metadata.uid);
-            let archived = live.is_none();
-            let manifest = record.job.take().unwrap_or_default();
-            let job = live.map_or_else(|| requests::decode(&manifest), Ok)?;
-            let archive = Some((history, record));
-            return Ok(ResolvedJob { archived, archive, ..ResolvedJob::new(job) });
-        }
-        Err(failure) => failure,
-    };
-    let live = match named {
-        None => find_by_uid(gateway, client, namespace, reference).await?,
-        job => job,
-    };
-    match live {
-        Some(job) => {
-            let mut warnings = Warnings::default();
-            warnings.add_history_failure(has_history.then(|| failure.into()));
-            Ok(ResolvedJob { warnings: warnings.0, ..ResolvedJob::new(job) })
-        }
-        None if has_history && failure.is_retryable() => Err(failure.into()),
-        None => {
-            let mut message = format!("Job {reference} was not found in namespace {namespace}");
-            for gap in failure.causes() {
-                message = format!("{message}; {gap}");
+    let client = client.clone();
+    run_on_thread(async move || {
+        let (mut sweep, failure) = find_sweep(&client, &namespace, &reference).await?;
+        if let Some(uid) = as_of.filter(|uid| uid != sweep.newest.uid()) {
+            if !sweep.uids.values().any(|known| *known == uid) {
+                return Err(ApiError::not_found(format!("job/{} has no run {uid}", sweep.name())));
             }
-            Err(ApiError::not_found(message))
+            sweep.newest = sweep.reader.get(&uid).await?;
         }
-    }
-}
-
-/// Gets a Job by name, if it exists.
-pub(crate) async fn find_job(
-    client: &ApiClient,
-    namespace: &str,
-    name: &str,
-) -> Result<Option<Job>, ApiError> {
-    match requests::get_job(client, namespace, name).await {
-        Err(failure) if failure.is_not_found() => Ok(None),
-        job => Ok(Some(job?)),
-    }
-}
-
-/// Uses the cache, because the API cannot select Jobs by UID.
-async fn find_by_uid(
-    gateway: &Gateway,
-    client: &ApiClient,
-    namespace: &str,
-    uid: &str,
-) -> Result<Option<Job>, ApiError> {
-    if uid.len() != UID_LENGTH {
-        return Ok(None);
-    }
-    let jobs = gateway.caches.list_jobs(client, Some(namespace)).await?;
-    let Some(entry) = jobs.iter().find(|entry| entry.row.uid == uid) else { return Ok(None) };
-    let job = find_job(client, namespace, &entry.row.run_name).await?;
-    Ok(job.filter(|job| ownership::uid(&job.metadata) == uid))
+        let run = sweep.newest.clone();
+        let mut job = ResolvedJob::open(sweep.into(), run).await?;
+        if job.sweep.reader.history.is_none() {
+            job.warnings.add_history_failure(failure.map(ApiError::from));
+        }
+        Ok(job)
+    })
+    .await
 }

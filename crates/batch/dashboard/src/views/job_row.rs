@@ -12,7 +12,7 @@ use piecework_api::{
 use piecework_batch_api::{
     extensions::SUBMITTER_ANNOTATION,
     history::{JobOutcome, JobRecord},
-    items::ItemIndexes,
+    items::{ItemIndexes, steering},
     sweep::{
         COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, RERUN_OF_LABEL, SweepStatus,
         find_original_uid,
@@ -62,6 +62,8 @@ pub struct JobRow {
     pub succeeded: u64,
     /// Failed indexes if the Job tracks them, otherwise failed attempts.
     pub failed: u64,
+    /// Items of this run that were cancelled separately. Without the manifest, they are `failed`.
+    pub cancelled: u64,
     pub active: u64,
     /// Finished items per second.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,6 +92,13 @@ impl JobRow {
             let indexes = status.failed_indexes.as_deref().unwrap_or_default();
             u64::from(ItemIndexes::parse(indexes).unwrap_or_default().len())
         });
+        let cancelled = match steering::list_cancelled(metadata) {
+            none if none.is_empty() => 0,
+            items => items.intersection(&ItemIndexes::failed(&snapshot.job)).len().into(),
+        };
+        // The status also counts Pods that were only stopped, for example by a cancellation.
+        let recorded = snapshot.record.as_ref().map(|record| record.totals.failed_attempts);
+        let failed = failed_items.unwrap_or(count(status.failed).min(recorded.unwrap_or(u64::MAX)));
         let continuation = Continuation::from_job(&snapshot.job);
         let state = determine_state(snapshot);
         let sweep = SweepStatus::from_job(&snapshot.job, JobOutcome::Active);
@@ -123,7 +132,8 @@ impl JobRow {
             completions: sweep.items,
             parallelism: spec.and_then(|spec| spec.parallelism),
             succeeded: sweep.succeeded,
-            failed: failed_items.unwrap_or(count(status.failed)) + u64::from(continuation.failed),
+            failed: failed.saturating_sub(cancelled) + u64::from(continuation.failed),
+            cancelled,
             active: count(status.active.filter(|_| !snapshot.is_archived)),
             rate: None,
             eta_seconds: None,
@@ -161,6 +171,7 @@ impl JobRow {
             parallelism: None,
             succeeded: sweep.succeeded,
             failed: failed_items.unwrap_or(totals.failed_attempts) + u64::from(continuation.failed),
+            cancelled: 0,
             active: 0,
             rate: None,
             eta_seconds: None,
@@ -239,10 +250,35 @@ impl JobEntry {
         Self { row, has_recorded_start, may_be_running: false, keywords: keywords.to_lowercase() }
     }
 
-    /// Returns whether every word of a lower-case search is the UID, or is among the keywords.
+    /// Returns whether every word of a lower-case search is the UID, names the Job's schedule as
+    /// `cronjob=NAME`, or is among the keywords.
     pub fn matches(&self, search: &str) -> bool {
-        search.split_whitespace().all(|word| self.keywords.contains(word) || self.row.uid == word)
+        search.split_whitespace().all(|word| match word.strip_prefix("cronjob=") {
+            Some(name) => self.row.cron_job.as_deref() == Some(name),
+            None => self.keywords.contains(word) || self.row.uid == word,
+        })
     }
+}
+
+/// Groups Jobs by sweep, each with its oldest run first.
+pub fn group_runs(jobs: &[Arc<JobEntry>]) -> impl Iterator<Item = Vec<&Arc<JobEntry>>> {
+    let mut sweeps = BTreeMap::<_, Vec<_>>::new();
+    for job in jobs {
+        sweeps.entry((&job.row.namespace, &job.row.original_uid)).or_default().push(job);
+    }
+    sweeps.values_mut().for_each(|runs| runs.sort_by_key(|run| run.row.run_number));
+    sweeps.into_values()
+}
+
+/// Returns the newest run of a sweep. It is archived if all are, and has the original's CronJob.
+pub fn merge_runs(runs: &[&Arc<JobEntry>]) -> Option<Arc<JobEntry>> {
+    let mut newest = Arc::clone(runs.last()?);
+    if let [original, _, ..] = runs {
+        let row = &mut Arc::make_mut(&mut newest).row;
+        row.archived = runs.iter().all(|run| run.row.archived);
+        row.cron_job.clone_from(&original.row.cron_job);
+    }
+    Some(newest)
 }
 
 /// Sorts Jobs by age. Those created in the same second are ordered by name.

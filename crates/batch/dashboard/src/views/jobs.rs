@@ -13,7 +13,7 @@ use piecework_explain::JobState;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    job_row::{JobEntry, JobRow, sort_newest_first},
+    job_row::{JobEntry, JobRow, group_runs, merge_runs, sort_newest_first},
     namespaces::list_permitted,
     nodes::PodDemand,
     queue,
@@ -170,22 +170,12 @@ fn mark_running(jobs: &mut [Arc<JobEntry>], pods: &[Arc<PodDemand>]) {
     }
 }
 
-/// Returns the newest run of each sweep in which any run matches. It is archived if all are.
+/// Returns one row for each sweep in which any run matches.
 fn select_sweeps(jobs: &[Arc<JobEntry>], query: &JobQuery) -> Vec<Arc<JobEntry>> {
     let search = query.search.to_lowercase();
-    let mut sweeps = BTreeMap::<_, Vec<&Arc<JobEntry>>>::new();
-    for job in jobs {
-        sweeps.entry((&job.row.namespace, &job.row.original_uid)).or_default().push(job);
-    }
-    let matching = sweeps.values().filter(|runs| runs.iter().any(|run| run.matches(&search)));
-    let newest = matching.filter_map(|runs| {
-        let mut newest = Arc::clone(runs.iter().copied().max_by_key(|run| run.row.run_number)?);
-        if newest.row.archived && runs.iter().any(|run| !run.row.archived) {
-            Arc::make_mut(&mut newest).row.archived = false;
-        }
-        (!newest.row.archived || query.archived != Some(false)).then_some(newest)
-    });
-    newest.collect()
+    let matching = group_runs(jobs).filter(|runs| runs.iter().any(|run| run.matches(&search)));
+    let sweeps = matching.filter_map(|runs| merge_runs(&runs));
+    sweeps.filter(|sweep| !sweep.row.archived || query.archived != Some(false)).collect()
 }
 
 fn build_list(

@@ -9,7 +9,7 @@ use piecework_batch_api::{
 };
 use piecework_client::{
     path::namespace_path,
-    untyped::{ApiClient, Failure, append_query},
+    untyped::{Failure, append_query},
 };
 use piecework_jobs::{
     history::AttemptFilter,
@@ -73,35 +73,34 @@ pub struct PodSample {
 
 /// Returns the attempts that match `filter`. `field_selector` applies unless it names a Pod.
 pub async fn sample_pods(
-    client: &ApiClient,
     job: &ResolvedJob,
     filter: &AttemptFilter,
     field_selector: &str,
 ) -> Result<PodSample, Failure> {
-    let mut selector = json!(job.job.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+    let mut selector = json!(job.run.job.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
     // The Pod of a batch has only the label of its first item.
     if let Some(index) = filter.index
-        && BatchSize::from_job(&job.job).is_none()
+        && BatchSize::from_job(&job.run.job).is_none()
     {
-        let position = ItemIndexes::from_job(&job.job).and_then(|all| all.position(index));
+        let position = ItemIndexes::from_job(&job.run.job).and_then(|all| all.position(index));
         let Some(position) = position else { return Ok(PodSample::default()) };
         selector["matchLabels"][COMPLETION_INDEX_ANNOTATION] = position.0.to_string().into();
     }
     let name = filter.pod.as_ref().map(|name| format!("metadata.name={name}"));
     let path = append_query(
-        &namespace_path::<Pod>(&job.namespace),
+        &namespace_path::<Pod>(&job.sweep.reader.namespace),
         &[
             ("labelSelector", &format_selector(&selector).unwrap_or_default()),
             ("fieldSelector", name.as_deref().unwrap_or(field_selector)),
             ("limit", &MAX_PODS.to_string()),
         ],
     );
-    let page = client.get(&path).await?;
+    let page = job.sweep.reader.client.get(&path).await?;
     let pods = page["items"].as_array().into_iter().flatten().map(decode);
     let pods: Vec<Pod> = pods.collect::<Result<_, _>>()?;
     let attempts = pods
         .iter()
-        .filter(|pod| owns(&job.job, pod))
+        .filter(|pod| owns(&job.run.job, pod))
         .flat_map(list_attempts)
         .filter(|observed| filter.index.is_none() || observed.attempt.index == filter.index);
     Ok(PodSample {

@@ -18,7 +18,7 @@ use piecework_batch_api::history::AttemptEntry;
 use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     history::AttemptFilter,
-    results::source::{Chunk, Gap, JobSource, Output, ReadOptions, Stage},
+    results::source::{Chunk, Gap, JobSource, Output, ReadOptions, Stage, count_lines, skip_lines},
 };
 use serde::Deserialize;
 
@@ -29,6 +29,7 @@ use super::{
 use crate::{ApiError, Gateway};
 
 const NOTICE_HEADER: &str = "x-log-notice";
+const SKIPPED_HEADER: &str = "x-log-skipped-lines";
 const NOT_STARTED: &str = "The container has not started yet.";
 const NEVER_STARTED: &str = "The container never started.";
 
@@ -41,6 +42,8 @@ pub fn routes() -> Router<Gateway> {
 #[serde(rename_all = "camelCase")]
 struct LogQuery {
     attempt: String,
+    /// The UID of the attempt's run. The default is the newest.
+    run: Option<String>,
     /// The name of the attempt's Pod, because the API cannot select Pods by UID.
     pod: Option<String>,
     #[serde(default)]
@@ -50,25 +53,21 @@ struct LogQuery {
 
 async fn get_log(
     State(gateway): State<Gateway>,
-    Path((namespace, reference)): Path<(String, String)>,
+    Path(target): Path<(String, String)>,
     Query(query): Query<LogQuery>,
 ) -> Result<Response, ApiError> {
     if query.attempt.is_empty() {
         return Err(ApiError::bad_request("the attempt parameter is required"));
     }
-    let job = job_ref::resolve(&gateway, &namespace, &reference).await?;
     let client = gateway.api();
-    let source = job.open_source(&client).await?;
-    let options =
-        ReadOptions { merges_streams: true, tail_lines: query.tail_lines, ..Default::default() };
+    let job = job_ref::resolve(&client, target, query.run.clone()).await?;
+    let source = job.open_source().await?;
+    let options = ReadOptions { merges_streams: true, ..ReadOptions::default() };
     let (entry, stage) = match find_finished(&source, &query).await? {
         Some(entry) => (entry, Stage::Finished),
-        None => match find_live(&client, &job, &query).await {
+        None => match find_live(&job, &query).await {
             Ok(ObservedAttempt { state: AttemptState::Waiting, .. }) => {
                 return Ok(build_response(Body::empty(), Some(NOT_STARTED)));
-            }
-            Ok(live) if query.follow && !live.is_finished() => {
-                return respond(&client, source.follow_output(live.attempt, options), false).await;
             }
             Ok(live) => (live.attempt.into(), Stage::Running),
             // The attempt may have been recorded, and its Pod removed, in the meantime.
@@ -78,7 +77,21 @@ async fn get_log(
     if entry.attempt.started_at.is_none() && entry.attempt.output_bytes == 0 {
         return Ok(build_response(Body::empty(), Some(NEVER_STARTED)));
     }
-    respond(&client, source.read_output(entry, stage, options), true).await
+    let is_running = matches!(stage, Stage::Running);
+    let follows = query.follow && is_running && entry.attempt.exit_code.is_none();
+    let read = || {
+        let stage = if is_running { Stage::Running } else { Stage::Finished };
+        source.read_output(entry.clone(), stage, options)
+    };
+    // The source could skip these lines itself, but the page numbers the rest.
+    let skipped = match query.tail_lines {
+        Some(tail) => count_lines(read()).await.saturating_sub(tail),
+        None => 0,
+    };
+    let output = if follows { source.follow_output(entry.attempt, options) } else { read() };
+    let mut response = respond(&client, skip_lines(output, skipped), !follows).await?;
+    response.headers_mut().insert(SKIPPED_HEADER, skipped.into());
+    Ok(response)
 }
 
 impl LogQuery {
@@ -141,15 +154,11 @@ fn build_response(body: Body, notice: Option<&'static str>) -> Response {
     response
 }
 
-async fn find_live(
-    client: &ApiClient,
-    job: &ResolvedJob,
-    query: &LogQuery,
-) -> Result<ObservedAttempt, ApiError> {
+async fn find_live(job: &ResolvedJob, query: &LogQuery) -> Result<ObservedAttempt, ApiError> {
     let pod = query.pod.clone().filter(|name| !name.is_empty());
     let filter = AttemptFilter { index: query.find_index(), pod, ..AttemptFilter::default() };
     for fields in ["", "status.phase=Pending", "status.phase=Running", "status.phase=Failed"] {
-        let sample = sample_pods(client, job, &filter, fields).await?;
+        let sample = sample_pods(job, &filter, fields).await?;
         match sample.attempts.into_iter().find(|live| live.attempt.id() == query.attempt) {
             Some(live) => return Ok(live),
             None if sample.has_more => {}
@@ -158,6 +167,7 @@ async fn find_live(
     }
     Err(ApiError::not_found(format!(
         "attempt {} of Job {} was not found in its Pods or in the history",
-        query.attempt, job.name
+        query.attempt,
+        job.sweep.name()
     )))
 }

@@ -19,8 +19,7 @@ mod phases;
 pub mod queue;
 mod rates;
 mod rerun_offer;
-mod result_fields;
-pub mod runs;
+mod runs;
 pub mod session;
 pub mod statistics;
 pub mod usage;
@@ -47,7 +46,6 @@ pub fn routes() -> Router<Gateway> {
         .merge(log::routes())
         .merge(nodes::routes())
         .merge(queue::routes())
-        .merge(runs::routes())
         .merge(session::routes())
         .merge(statistics::routes())
         .merge(usage::routes())

@@ -17,7 +17,7 @@ use piecework_scheduler::requests::{Amounts, Demand, POD_SLOTS, parse_amounts};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{namespaces::list_permitted, warnings::Warnings};
+use super::{job_row::JobRow, namespaces::list_permitted, queue::find_rows, warnings::Warnings};
 use crate::{ApiError, Gateway, Mode};
 
 const METRICS_PATH: &str = "/apis/metrics.k8s.io/v1beta1/nodes";
@@ -29,6 +29,8 @@ const MAX_WAITING_GROUPS: usize = 200;
 pub(crate) struct NodeList {
     nodes: Vec<NodeRow>,
     waiting: Vec<WaitingGroup>,
+    /// The rows of the waiting Jobs, by `NAMESPACE/NAME` of their run.
+    jobs: BTreeMap<String, JobRow>,
     warnings: Warnings,
 }
 
@@ -137,7 +139,9 @@ async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<NodeList>, Ap
             row.allocated = Resources::from_amounts(&requests);
         }
     }
-    Ok(Json(NodeList { nodes, waiting, warnings }))
+    let owners = waiting.iter().map(|group| (&group.owner.namespace, &group.owner.name));
+    let jobs = find_rows(&gateway, scope, owners.collect()).await;
+    Ok(Json(NodeList { nodes, waiting, jobs, warnings }))
 }
 
 fn skip_forbidden<T: Default>(

@@ -12,11 +12,12 @@ use axum::{
 };
 use piecework_batch_api::kinds::QUEUE;
 use piecework_client::untyped::append_query;
-use piecework_explain::queue::QueueView;
+use piecework_explain::queue::{QueueView, Reservation};
 use piecework_jobs::state::queue::read_queue;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    job_row::JobRow,
     namespaces::{build_path, list_permitted},
     session::is_allowed,
     warnings::Warnings,
@@ -37,8 +38,15 @@ struct QueueQuery {
 pub(crate) struct Queue {
     #[serde(flatten)]
     view: QueueView,
-    /// By `NAMESPACE/NAME`, for the listed Jobs that run a command and that the user may read.
-    commands: BTreeMap<String, String>,
+    /// The rows of the listed Jobs that the user may read, by `NAMESPACE/NAME` of their run.
+    jobs: BTreeMap<String, JobRow>,
+    #[cfg_attr(
+        test,
+        ts(
+            type = "Array<{ node: string, holder: string, waitsFor: { name: string, deadline: string | null } | null }>"
+        )
+    )]
+    reserved: Vec<Reservation>,
 }
 
 /// Returns the route of the page.
@@ -63,18 +71,21 @@ async fn get_queue(
 
     let mut view = QueueView::clone(&*read_cached(&gateway, namespace, MAX_WAITING_JOBS).await?);
     view.notes = [warnings.0, view.notes].concat();
-    Ok(Json(Queue { commands: find_commands(&gateway, namespace, &view).await, view }))
+    let running = view.running.iter().map(|job| (&job.namespace, &job.name));
+    let listed = running.chain(view.waiting.iter().map(|job| (&job.namespace, &job.name)));
+    let jobs = find_rows(&gateway, namespace, listed.collect()).await;
+    Ok(Json(Queue { jobs, reserved: std::mem::take(&mut view.reservations), view }))
 }
 
-async fn find_commands(
+/// Returns the rows of the `listed` runs, by `NAMESPACE/NAME`.
+pub(super) async fn find_rows(
     gateway: &Gateway,
     namespace: Option<&str>,
-    view: &QueueView,
-) -> BTreeMap<String, String> {
-    let running = view.running.iter().map(|job| (&job.namespace, &job.name));
-    let listed = BTreeSet::from_iter(
-        running.chain(view.waiting.iter().map(|job| (&job.namespace, &job.name))),
-    );
+    listed: BTreeSet<(&String, &String)>,
+) -> BTreeMap<String, JobRow> {
+    if listed.is_empty() {
+        return BTreeMap::new();
+    }
     // A member of a team sees the whole queue, but only their own Jobs.
     let client = gateway.api();
     let list = |namespace| gateway.caches.list_jobs(&client, namespace);
@@ -83,9 +94,7 @@ async fn find_commands(
         list_permitted(namespace.unwrap_or_default(), own, &mut Warnings::default(), list).await;
     let rows = jobs.iter().flat_map(|(jobs, _)| jobs).map(|job| &job.row);
     rows.filter(|row| listed.contains(&(&row.namespace, &row.run_name)))
-        .filter_map(|row| {
-            Some((format!("{}/{}", row.namespace, row.run_name), row.command.clone()?))
-        })
+        .map(|row| (format!("{}/{}", row.namespace, row.run_name), row.clone()))
         .collect()
 }
 

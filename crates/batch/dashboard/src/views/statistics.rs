@@ -64,12 +64,12 @@ impl DeclaredResources {
 
 async fn get_statistics(
     State(gateway): State<Gateway>,
-    Path((namespace, reference)): Path<(String, String)>,
+    Path(target): Path<(String, String)>,
 ) -> Result<Json<StatisticsView>, ApiError> {
-    let job = job_ref::resolve(&gateway, &namespace, &reference).await?;
+    let job = job_ref::resolve(&gateway.api(), target, None).await?;
     let mut warnings = Vec::from_iter(describe_dropped(&job));
-    let measured = read_statistics(&gateway, &job, &mut warnings).await?.containers;
-    let pod_spec = job.job.spec.and_then(|spec| spec.template.spec).unwrap_or_default();
+    let measured = read_statistics(&job, &mut warnings).await?.containers;
+    let pod_spec = job.run.job.spec.and_then(|spec| spec.template.spec).unwrap_or_default();
     let containers = pod_spec.containers.into_iter().map(|container| {
         let statistics = measured.iter().find(|entry| entry.name == container.name).cloned();
         let resources = container.resources.unwrap_or_default();
@@ -90,13 +90,12 @@ async fn get_statistics(
 }
 
 async fn read_statistics(
-    gateway: &Gateway,
     job: &ResolvedJob,
     warnings: &mut Vec<String>,
 ) -> Result<JobStatistics, ApiError> {
     if let Some((history, record)) = &job.archive {
         match history.get_statistics(record).await.map_err(ApiError::from) {
-            Err(error) if !job.archived => {
+            Err(error) if job.run.exists => {
                 warnings.push(format!("Cannot read the history: {}", error.message))
             }
             result => return result,
@@ -106,9 +105,7 @@ async fn read_statistics(
         "Without history, durations are whole seconds from at most {MAX_PODS} existing Pods, and \
          CPU and memory use are unknown."
     ));
-    let client = gateway.api();
-    let sample =
-        sample_pods(&client, job, &AttemptFilter::default(), "status.phase!=Pending").await?;
+    let sample = sample_pods(job, &AttemptFilter::default(), "status.phase!=Pending").await?;
     let mut builder = StatisticsBuilder::default();
     sample.attempts.iter().for_each(|observed| builder.add(&observed.attempt));
     Ok(builder.build())

@@ -31,13 +31,13 @@ pub(crate) struct DailyUsage {
     used: ResourceHours,
 }
 
-/// Core hours, GiB hours and GPU hours.
+/// Core hours, GiB hours and GPU hours. Each is `null` unless something was recorded.
 #[derive(Default, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 struct ResourceHours {
-    cpu: f64,
-    memory: f64,
-    gpu: f64,
+    cpu: Option<f64>,
+    memory: Option<f64>,
+    gpu: Option<f64>,
 }
 
 impl ResourceHours {
@@ -45,9 +45,9 @@ impl ResourceHours {
         for (resource, seconds) in amounts {
             let hours = seconds / 3600.0;
             match resource.as_str() {
-                "cpu" => self.cpu += hours,
-                "memory" => self.memory += hours / GIBIBYTE,
-                name if is_gpu(name) => self.gpu += hours,
+                "cpu" => *self.cpu.get_or_insert(0.0) += hours,
+                "memory" => *self.memory.get_or_insert(0.0) += hours / GIBIBYTE,
+                name if is_gpu(name) => *self.gpu.get_or_insert(0.0) += hours,
                 _ => {}
             }
         }
@@ -95,6 +95,7 @@ mod tests {
         });
         let days = sum_by_day(rows.into());
         let hours = Vec::from_iter(days.iter().map(|usage| (&*usage.day, usage.requested.gpu)));
-        assert_eq!(hours, [("1970-01-01", 1.0), ("1970-01-02", 0.5)]);
+        assert_eq!(hours, [("1970-01-01", Some(1.0)), ("1970-01-02", Some(0.5))]);
+        assert_eq!(days[0].used.cpu, None);
     }
 }

@@ -9,6 +9,7 @@ use std::{
 
 use futures::TryStreamExt;
 use piecework_client::untyped::{ApiClient, limits::LIST_PAGE_SIZE};
+use piecework_explain::JobState;
 use piecework_jobs::history::HistoryClient;
 
 use super::throttle::Throttle;
@@ -58,12 +59,16 @@ impl RecordCache {
 }
 
 fn append_missing(jobs: &mut Vec<Arc<JobEntry>>, records: &[Arc<JobEntry>]) {
-    let starts: HashMap<_, _> =
-        records.iter().map(|record| (&*record.row.uid, record.row.started_at)).collect();
+    let rows: HashMap<_, _> =
+        records.iter().map(|record| (&*record.row.uid, &record.row)).collect();
     for job in jobs.iter_mut().filter(|job| !job.has_recorded_start) {
-        if let Some(start) = starts.get(job.row.uid.as_str()).copied() {
+        if let Some(record) = rows.get(job.row.uid.as_str()) {
             let job = Arc::make_mut(job);
-            job.row.started_at = start;
+            job.row.started_at = record.started_at;
+            if record.state == JobState::Cancelled {
+                // The status also counts the Pods that the cancellation has stopped.
+                job.row.failed = job.row.failed.min(record.failed);
+            }
             job.has_recorded_start = true;
         }
     }

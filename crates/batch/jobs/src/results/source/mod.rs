@@ -44,6 +44,7 @@ pub use self::{
     delivery::Stage,
     interface::{Changes, ReadOptions},
     reconnect::Patience,
+    text::{count_lines, skip_lines},
 };
 pub(crate) use self::{input_lookup::InputLookup, reconnect::Reconnect};
 use self::{interface::Source, pods::PodSource, records::RecordSource};

@@ -31,7 +31,7 @@ pub(super) fn merge_streams(output: Output, is_followed: bool) -> Output {
 }
 
 /// Counts the lines of merged output, including a last one without a newline.
-pub(super) async fn count_lines(mut text: Output) -> usize {
+pub async fn count_lines(mut text: Output) -> usize {
     let mut lines = 0;
     let mut is_mid_line = false;
     while let Some(chunk) = text.next().await {
@@ -44,7 +44,7 @@ pub(super) async fn count_lines(mut text: Output) -> usize {
 }
 
 /// Leaves out the first lines of merged output.
-pub(super) fn skip_lines(text: Output, mut remaining: usize) -> Output {
+pub fn skip_lines(text: Output, mut remaining: usize) -> Output {
     let skip = move |mut chunk: Chunk| {
         let Chunk::Data(_, bytes) = &mut chunk else {
             // A log's deleted beginning is not missed if the lines after it are skipped too.
