@@ -62,6 +62,20 @@ pub fn load(paths: &Paths) -> Vec<MemberNotes> {
     list_entries(&paths.members()).map(read).collect()
 }
 
+/// Notes that the store is about to count `bytes` that the working directory of `pod` has too.
+pub fn note_handover(paths: &Paths, pod: &Pod, bytes: u64) {
+    if spec::belongs_to_member(pod) && budget::has_grown(None, bytes) {
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        // Without the note, the Pod only risks an eviction while its member is over the budget.
+        let _ = fs::write(paths.handed_over(uid), bytes.to_string());
+    }
+}
+
+/// Returns the bytes of the last [`note_handover`] of a Pod.
+pub fn read_handover(paths: &Paths, uid: &str) -> u64 {
+    fs::read_to_string(paths.handed_over(uid)).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
 /// Returns the targets of the links in `directory`, and removes links that have none. Blocking.
 pub fn list_claims(directory: &Path) -> Vec<PathBuf> {
     let follow = |entry: fs::DirEntry| {

@@ -141,7 +141,9 @@ impl BudgetEnforcer {
             let baseline = baselines.entry(namespace.clone()).or_default();
             let filling = self.mark.describe_filling(member, node, &scan.disk, scan.reserve);
             match member.describe_excess().or(filling).filter(|_| !is_first) {
-                Some(message) => stop_writers(context, &held, baseline, &message),
+                Some(message) => {
+                    stop_writers(context, &held, baseline, member.budget_bytes, &message)
+                }
                 None => baseline.clone_from(&held.sizes),
             }
             let headroom = budget::compute_headroom(member);
@@ -296,15 +298,21 @@ fn stop_writers(
     context: &Context,
     held: &Holdings,
     baseline: &BTreeMap<PathBuf, u64>,
+    budget_bytes: u64,
     message: &str,
 ) {
-    let has_grown = |path: &PathBuf| {
-        held.sizes
-            .get(path)
-            .is_some_and(|size| budget::has_grown(baseline.get(path).copied(), *size))
-    };
-    for (uid, _) in held.writers.iter().filter(|(_, targets)| targets.iter().any(has_grown)) {
-        context.evict(uid, PodEviction { message: message.to_owned(), by_pressure: false });
+    for (uid, targets) in &held.writers {
+        // Collected files count in the store and in their Pod until the item has ended. A container
+        // can hand over anything, so no more than a budget is excused.
+        let handed_over = charges::read_handover(&context.paths, uid).min(budget_bytes);
+        let has_grown = |path: &PathBuf| {
+            let excused = if *path == context.paths.volumes(uid) { handed_over } else { 0 };
+            let size = held.sizes.get(path).map_or(0, |size| size.saturating_sub(excused));
+            budget::has_grown(baseline.get(path).copied(), size)
+        };
+        if targets.iter().any(has_grown) {
+            context.evict(uid, PodEviction { message: message.to_owned(), by_pressure: false });
+        }
     }
 }
 

@@ -235,10 +235,13 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
         found.total += logs;
         found.total += writable_layer;
     }
+    // The outbox briefly has a copy of the files to collect, which must not count twice. It can be
+    // filled or emptied during the measurement.
+    let measure_outbox = || measure_path(context.paths.batch(uid).join(OUTBOX_FILE));
+    let before = measure_outbox().await.bytes;
     let mut results = measure_path(context.paths.batch(uid)).await;
-    // The outbox briefly has a copy of the files to collect, which must not count twice.
-    let outbox = measure_path(context.paths.batch(uid).join(OUTBOX_FILE)).await;
-    results.bytes = results.bytes.saturating_sub(outbox.bytes.min(work_bytes));
+    let outbox = before.max(measure_outbox().await.bytes);
+    results.bytes = results.bytes.saturating_sub(outbox.min(work_bytes));
     found.total += results;
     let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
     if let Some(bytes) = first.and_then(|first| found.usage.containers.get_mut(&first.name)) {

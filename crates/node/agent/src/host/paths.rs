@@ -148,6 +148,11 @@ impl Paths {
         self.volumes(uid).join("claims.d")
     }
 
+    /// A file with the size of the files that a member's Pod has last handed over for storage.
+    pub fn handed_over(&self, uid: &str) -> PathBuf {
+        self.volumes(uid).join("files.size")
+    }
+
     /// Directory of the device allocations.
     pub fn device_allocations(&self) -> PathBuf {
         self.data.join("devices")

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::{open_store, repeat_warning, retry};
 use crate::{
-    batch::{history::job_pod::find_job_uid, journal},
+    batch::{charges, history::job_pod::find_job_uid, journal},
     context::Context,
     host::disk,
     limits::TRANSFER_RETRY_CAP,
@@ -56,7 +56,9 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
         }
     }
     let should_retry = |error: &Error| error.is_transient() || error.is_store_full();
-    let stored = store(context, pod, open(directory, OUTBOX_FILE)?, should_retry).await;
+    let outbox = open(directory, OUTBOX_FILE)?;
+    charges::note_handover(&context.paths, pod, outbox.metadata()?.len());
+    let stored = store(context, pod, outbox, should_retry).await;
     let response =
         stored.map_or_else(|error| Response::Failed(error.to_string()), Response::Stored);
     // A batch's journal also has the digest, so only a single item needs this file synced.
