@@ -132,15 +132,26 @@ fn braces_that_nearly_name_a_column_are_refused() {
     for word in ["{Sample Id}", "{sample id/.}", "{Sampel ID}", "{ f }", "{f:03d}", "{f%.gz}"] {
         assert_refused(&format!("--each-row f -- e {{f}} => {word}"), table, "for the value");
     }
+    for word in ["{Sample Name}", "{sample name}", "{Dose (mg/kg)}"] {
+        assert_refused(&format!("--each-row f -- e {{f}} => {word}"), table, "use {Sample ID} {f}");
+    }
     assert_refused("--each-row f -- e {f} {Sample ID}", table, "put the word in quotes");
     assert_refused("--array 1-2 -- e {:03d}", "", "not a placeholder");
 }
 
 #[test]
 fn the_braces_of_other_languages_stay_beside_similar_names() {
-    for word in
-        ["{s: .id}", "{s:.id}", "{.s}", "{s--}", "{s%=2}", "{s/a/b/}", "{{ s }}", "${s%.gz}"]
-    {
+    for word in [
+        "{s: .id}",
+        "{s:.id}",
+        "{.s}",
+        "{s--}",
+        "{s%=2}",
+        "{s/a/b/}",
+        "{{ s }}",
+        "${s%.gz}",
+        "{print NF}",
+    ] {
         let commands = list_commands(&format!("--each s=1 -- e {{s}} => {word}"), "");
         assert_eq!(commands, format!("e 1 '{word}';"));
     }

@@ -218,11 +218,23 @@ impl TemplateParser<'_> {
             ".." | "/.." | "./" | "+/" | "+." | "+.." | "##" => {
                 PlaceholderError::UnsupportedModifier
             }
-            _ if name.parse::<i32>().is_ok() || (has_names && is_name(name)) => {
+            _ if name.parse::<i32>().is_ok()
+                || (has_names && (is_name(name) || self.is_heading(name))) =>
+            {
                 PlaceholderError::UnknownValue { choices: self.format_choices() }
             }
             _ => return Ok(None),
         })
+    }
+
+    /// Recognizes a heading of several words that no column has, such as `Dose (mg/kg)`. Code starts
+    /// in lower case, so such words count only if a column starts with the same one.
+    fn is_heading(&self, text: &str) -> bool {
+        let Some((first, _)) = text.split_once(' ') else { return false };
+        let starts_column = |name: &str| name.to_lowercase().starts_with(&format!("{first} "));
+        (text.starts_with(char::is_uppercase) || self.iter_names().any(starts_column))
+            && text.chars().all(|c| c.is_alphanumeric() || " _-./()[]%#".contains(c))
+            && self.find_near_miss(text).is_none()
     }
 
     fn find_column(&self, name: &str) -> Option<usize> {

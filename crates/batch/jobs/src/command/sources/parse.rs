@@ -192,6 +192,12 @@ impl TsvQuotes {
             let has_swallowed = cell.value.iter().any(|byte| b"\t\n\r".contains(byte));
             cell.is_quoted && (has_swallowed || !cell.value.contains(&b'"'))
         };
+        // Whatever the header shows, this is how two stray quotes join their rows.
+        let has_rows =
+            |cell: &Cell<'_>| cell.value.contains(&b'\t') && cell.value.iter().any(is_line_end);
+        if cells.iter().any(has_rows) {
+            return Some(offset);
+        }
         self.has_bare_value |= (is_header || self.is_headless) && cells.iter().any(is_bare);
         if cells.iter().any(is_doubtful) {
             self.doubtful_offset.get_or_insert(offset);

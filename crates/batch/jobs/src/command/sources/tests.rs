@@ -76,6 +76,7 @@ fn quotes_around_a_tsv_cell_need_a_writer_that_escapes() {
     assert_items("id\tquery\n1\t\"\"\"a b\"\"\"\n", &[["1", "\"a b\""]]);
     assert_refused(b"id\tquery\n1\t\"a b\"\n", None, &["line 2", "triple them"]);
     assert_refused(b"id\tquery\n1\t\"a\n2\tb\"\n", None, &["line 2", "triple them"]);
+    assert_refused(b"\"id\"\t\"q\"\n1\t\"a\n2\tb\"\n", None, &["line 2", "as CSV"]);
     assert_refused(b"\"a b\"\t1\nc\t2\n", Some(false), &["line 1", "triple them"]);
     assert_refused(b"1\t\"a b\"\n", Some(false), &["line 1", "triple them"]);
 }
