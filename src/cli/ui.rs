@@ -2,7 +2,7 @@
 
 use clap::Args;
 use piecework_cli::{ServerFlags, options::Scope};
-use piecework_jobs::scheduled_runs::check_argument;
+use piecework_jobs::names::JobName;
 
 const EXAMPLES: &str = "\
 Your personal server starts if needed. While a server is stopped, the dashboard shows its history.
@@ -18,8 +18,8 @@ Examples:
 pub struct UiOptions {
     /// The Job to show, as NAME, job/NAME or a UID. A schedule means its last run [default: the
     /// list of Jobs].
-    #[arg(value_parser = check_argument)]
-    pub job: Option<String>,
+    #[arg(value_parser = JobName::parse)]
+    pub job: Option<JobName>,
     #[command(flatten)]
     pub scope: Scope,
     #[command(flatten)]

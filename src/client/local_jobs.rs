@@ -13,22 +13,19 @@ use http::{Method, Request, Response, StatusCode};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::{ResourceExt, client::Body};
-use piecework_batch_api::{
-    history::{JobOutcome, JobRecord, RecordMetadata},
-    sweep::DIRECTORY_ANNOTATION,
-};
+use piecework_batch_api::{history::JobOutcome, sweep::DIRECTORY_ANNOTATION};
 use piecework_client::{
     clock::{Clock, SystemClock},
     untyped::describe_request_error,
 };
 use piecework_fs::{is_data_directory, private};
 use piecework_history::{
-    Archive, AttemptQuery, Origin, PageRequest, RecordQuery, Retention, Scope,
+    Archive, AttemptQuery, JobSnapshot, Origin, PageRequest, RecordQuery, Retention, Scope,
 };
 use piecework_images::engine::{Engine, EngineImage};
 use piecework_jobs::{
+    names::{Candidate, Directory, Place, Resolved},
     object::{fields::uses_host, requests::decode},
-    sweep::{is_here, was_started_here},
 };
 use serde::{Deserialize, Serialize};
 use tower::BoxError;
@@ -43,28 +40,25 @@ pub struct LocalHistory {
     pub data_dir: PathBuf,
 }
 
-/// The sweep that a name means in the local history.
+/// The newest run of a sweep in the local history.
 pub struct LocalJob {
-    pub metadata: RecordMetadata,
-    pub started_at: Timestamp,
-    pub outcome: JobOutcome,
+    pub uid: String,
+    pub is_active: bool,
     /// The ID of the `piecework run` that started it, or `None` for the directory's server.
     pub run_id: Option<String>,
-    /// Where it was started, if it is a command.
-    pub directory: Option<String>,
-    /// Whether it was made with `--host`.
-    pub uses_host: bool,
+    /// Whether it was made from options.
+    pub is_command: bool,
 }
 
 /// A Job that this user created on a server.
 #[derive(Serialize, Deserialize)]
-pub struct Submission {
-    pub server_url: String,
-    pub uid: String,
+struct Submission {
+    server_url: String,
+    uid: String,
     /// Where it was started, if it is a command.
     directory: Option<String>,
     /// By this host's clock.
-    pub time: Timestamp,
+    time: Timestamp,
 }
 
 impl LocalHistory {
@@ -80,6 +74,11 @@ impl LocalHistory {
         Archive::open(self.data_dir.join("history"), Retention::default())
     }
 
+    /// Names the history in a message.
+    pub fn describe(&self) -> String {
+        format!("in the local history ({})", self.data_dir.display())
+    }
+
     /// Returns the namespaces in which local runs have used a name.
     pub fn list_namespaces(&self, name: &str) -> anyhow::Result<BTreeSet<String>> {
         let scope = Scope { namespace_uids: Some(Vec::new()), ..Scope::ALL };
@@ -88,59 +87,54 @@ impl LocalHistory {
         Ok(records.into_iter().map(|record| record.metadata.namespace).collect())
     }
 
-    /// Looks up a name or UID.
-    pub fn find_job(&self, namespace: &str, reference: &str) -> anyhow::Result<Option<LocalJob>> {
+    /// Returns the newest run of the sweep to which `job` belongs.
+    pub fn read_newest(&self, job: &Resolved) -> anyhow::Result<LocalJob> {
         let archive = self.open_archive();
-        let scope = Scope { namespace: Some(namespace.into()), ..Scope::ALL };
-        let Some(mut record) = archive.find_record(&scope, reference)? else { return Ok(None) };
-        let find_newest = |query: RecordQuery, filter: fn(&JobRecord) -> bool| {
-            let query =
-                RecordQuery { page: PageRequest { limit: 1, continue_token: None }, ..query };
-            let found = archive.list_records(&scope, &query, filter)?.items.pop();
-            found.map_or(Ok(None), |found| archive.find_record(&scope, &found.metadata.uid))
-        };
-        if !is_here(record.directory.as_deref()) {
-            let query = RecordQuery { name: Some(reference.into()), ..RecordQuery::default() };
-            record = find_newest(query, was_started_here)?.unwrap_or(record);
-        }
-        let rerun_of = record.rerun_of.clone().or(Some(record.metadata.uid.clone()));
-        let rerun = find_newest(RecordQuery { rerun_of, ..RecordQuery::default() }, |_| true)?;
-        let newest = rerun.as_ref().unwrap_or(&record);
-        Ok(Some(LocalJob {
-            run_id: match archive.get_summary(&newest.metadata.uid)?.origin {
+        let rerun_of = archive.get_summary(&job.uid)?.record.rerun_of.or(Some(job.uid.clone()));
+        let page = PageRequest { limit: 1, continue_token: None };
+        let query = RecordQuery { rerun_of, page, ..RecordQuery::default() };
+        let rerun = archive.list_records(&Scope::ALL, &query, |_| true)?.items.pop();
+        let uid = rerun.map_or(job.uid.clone(), |rerun| rerun.metadata.uid);
+        let JobSnapshot { record, origin, .. } = archive.get_summary(&uid)?;
+        Ok(LocalJob {
+            uid,
+            is_active: record.outcome == JobOutcome::Active,
+            run_id: match origin {
                 Origin::Local(id) => Some(id),
                 Origin::Namespace(_) => None,
             },
-            directory: record.directory.clone(),
-            started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
-            uses_host: newest
-                .job
-                .as_ref()
-                .is_some_and(|job| decode(job).is_ok_and(|job| uses_host(&job))),
-            outcome: newest.outcome,
-            metadata: record.metadata,
-        }))
+            is_command: record.directory.is_some(),
+        })
+    }
+
+    /// Returns whether `job` was made with `--host`.
+    pub fn uses_host(&self, job: &LocalJob) -> bool {
+        let record = self.open_archive().find_record(&Scope::ALL, &job.uid).ok().flatten();
+        let manifest = record.and_then(|record| record.job);
+        manifest.is_some_and(|job| decode(&job).is_ok_and(|job| uses_host(&job)))
     }
 
     /// Returns the engine from which the first attempts of `job` took an image.
-    pub fn find_engine(&self, job: &LocalJob) -> Option<Engine> {
-        let archive = self.open_archive();
-        let entries = archive.list_attempts(&job.metadata.uid, &AttemptQuery::default()).ok()?;
+    pub fn find_engine(&self, job: &Resolved) -> Option<Engine> {
+        let entries = self.open_archive().list_attempts(&job.uid, &AttemptQuery::default()).ok()?;
         let mut images = entries.items.iter().filter_map(|entry| entry.attempt.image.as_deref());
         images.find_map(EngineImage::parse).map(|image| image.engine)
     }
 
-    /// Returns the last submission under the name of `job`, if it came after `job`.
-    pub fn find_later_submission(&self, job: &LocalJob) -> anyhow::Result<Option<Submission>> {
-        let path = self.build_submission_path(job);
+    /// Returns the last submission under the name of a local `job`.
+    pub fn find_submission(&self, job: &Resolved) -> anyhow::Result<Option<Candidate>> {
+        let path = self.build_submission_path(&job.namespace, &job.name);
         let describe = || format!("cannot read {}", path.display());
         let Some(text) = private::read(&path).with_context(describe)? else { return Ok(None) };
-        let submission: Submission = serde_json::from_str(&text).with_context(describe)?;
-        // A run with --no-history notes its own Job.
-        let is_later = submission.time > job.started_at
-            && submission.uid != job.metadata.uid
-            && !is_nearer(job.directory.as_deref(), submission.directory.as_deref());
-        Ok(is_later.then_some(submission))
+        let Submission { server_url, uid, directory, time } =
+            serde_json::from_str(&text).with_context(describe)?;
+        Ok(Some(Candidate {
+            target: Resolved { uid, ..job.clone() },
+            place: Place::Submitted(server_url),
+            directory: Directory::new(directory.as_deref()),
+            start: time..=time,
+            yields_to_jobs: false,
+        }))
     }
 
     /// Wraps `client` to note the Jobs that it creates, so that no command can forget to.
@@ -183,26 +177,21 @@ impl LocalHistory {
         // Without --namespace, a name also refers to the local namespace `default`.
         let alias = (namespace == default_namespace && namespace != "default").then_some("default");
         for namespace in alias.into_iter().chain([&*namespace]) {
-            if let Some(local) = self.find_job(namespace, &job.name_any())?
+            let scope = Scope { namespace: Some(namespace.into()), ..Scope::ALL };
+            if let Some(local) = self.open_archive().find_record(&scope, &job.name_any())?
                 && local.metadata.uid != submission.uid
             {
                 private::make_directory(&self.data_dir.join(SUBMISSIONS_DIR))?;
                 let text = serde_json::to_string(&submission)?;
-                private::write(&self.build_submission_path(&local), &text)?;
+                private::write(&self.build_submission_path(namespace, &job.name_any()), &text)?;
             }
         }
         Ok(())
     }
 
-    fn build_submission_path(&self, job: &LocalJob) -> PathBuf {
-        let RecordMetadata { namespace, name, .. } = &job.metadata;
+    fn build_submission_path(&self, namespace: &str, name: &str) -> PathBuf {
         self.data_dir.join(SUBMISSIONS_DIR).join(format!("{namespace}.{name}"))
     }
-}
-
-/// Returns whether a name means the Job from `directory`, even if that from `other` is later.
-pub fn is_nearer(directory: Option<&str>, other: Option<&str>) -> bool {
-    directory.is_some() && is_here(directory) && !is_here(other)
 }
 
 fn creates_job(request: &Request<Body>) -> bool {

@@ -1,18 +1,16 @@
 //! Chooses an API server and builds clients for it.
 
-mod bucket;
+mod clock_offset;
 pub(crate) mod interactive;
-pub(crate) mod job_location;
 pub mod kubeconfig;
-pub(crate) mod last_job;
 mod left_behind;
+pub(crate) mod live_runs;
 pub(crate) mod local_jobs;
-pub(crate) mod namespace;
+mod local_names;
+pub(crate) mod locate;
 pub(crate) mod offline;
-pub(crate) mod pod_location;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
-pub(crate) mod run_location;
 pub(crate) mod selection;
 mod transport;
 

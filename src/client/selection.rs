@@ -17,7 +17,6 @@ use piecework_explain::text::quote;
 use piecework_jobs::submit::request::ServerName;
 
 use super::{
-    bucket,
     interactive::connect,
     kubeconfig::{convert_kubeconfig, load_config, read_kubeconfig},
     left_behind::LeftBehind,
@@ -202,6 +201,17 @@ pub fn find_data_dir(flags: &ServerFlags) -> Option<PathBuf> {
     flags.data_dir.clone().or_else(|| data_dir::default_path().ok())
 }
 
+/// Like [`find_data_dir`], but returns `None` if a command sees only the chosen server.
+pub fn find_visible_data_dir(flags: &ServerFlags) -> Option<PathBuf> {
+    let is_isolated = match Source::detect(flags) {
+        Source::KubeconfigFlag => true,
+        // `piecework with` promises an empty server.
+        Source::Variable => find_enclosing_server().is_some(),
+        Source::DataDirFlag | Source::Default => false,
+    };
+    find_data_dir(flags).filter(|_| !is_isolated)
+}
+
 /// Chooses the server, regardless of the Jobs that the command names.
 ///
 /// # Errors
@@ -235,7 +245,6 @@ async fn select_kubeconfig(flags: &ServerFlags) -> anyhow::Result<Selection> {
     let config = convert_kubeconfig(kubeconfig).await.context("cannot use the kubeconfig")?;
     let connection = open(config, format!("context {context}"))?;
     Ok(Selection::Server(Box::new(Connection {
-        client: bucket::adapt(connection.client, flags)?,
         option: Some(format!("--context {}", quote(&context))),
         ..connection
     })))

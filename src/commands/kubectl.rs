@@ -2,9 +2,8 @@
 
 use std::process::ExitCode;
 
-use piecework_batch_api::history::JobOutcome;
 use piecework_cli::{
-    Context, Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
+    Context, Lookup, Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
 };
 use piecework_client::untyped::{ERROR_LABEL, format_error};
 use piecework_manifests::error::{FAILED, REJECTED, RunError};
@@ -12,14 +11,11 @@ use piecework_telemetry::format_error_chain;
 
 use crate::{
     client::{
-        job_location::locate,
-        last_job,
+        live_runs::{self, list_runs},
         local_jobs::{LocalHistory, LocalJob},
-        namespace, offline,
-        pod_location::{PodLocation, locate_pod},
+        locate::{Destination, confirm, locate, locate_server},
         print_note, print_warning,
-        run_location::{self, find_run, list_runs},
-        selection::{Connection, Selection},
+        selection::{self, Selection},
     },
     data_dir::live_run::LiveRun,
     personal::launch::Purpose,
@@ -27,93 +23,54 @@ use crate::{
 
 /// Runs a client subcommand and returns its exit code.
 pub async fn execute(mut verb: Verb) -> ExitCode {
-    if let Err(failure) = verb.read_manifests(&Terminal::standard()) {
-        return report(&verb, RunError::from(failure).into()).into();
-    }
-    let flags = verb.server().clone();
-    if let Some((scope, job)) = verb.find_omitted_job() {
-        match last_job::find(&flags, scope).await {
-            Ok(last) => {
-                print_note(&format!("Your last Job is job/{}.", last.name));
-                *job = Some(format!("job/{}", last.reference));
-                scope.namespace = scope.namespace.take().or(last.namespace);
-            }
-            Err(error) => return report(&verb, error).into(),
-        }
-    }
-    let query = verb.build_job_query();
-    if let Some(scope) = verb.find_read_scope()
-        && let Err(error) = namespace::infer(&flags, &query, scope).await
-    {
-        return report(&verb, error.into()).into();
-    }
-    let mut code = 0;
-    for mut verb in split_among_runs(verb) {
-        code = code.max(dispatch(&mut verb).await.unwrap_or_else(|error| report(&verb, error)));
-    }
-    code.into()
-}
-
-/// Makes one `cancel` for each Job if they may belong to different runs.
-fn split_among_runs(verb: Verb) -> Vec<Verb> {
-    match &verb {
-        Verb::Cancel(cancel)
-            if !cancel.options.all
-                && cancel.options.index.is_none()
-                && !list_runs(&cancel.server).is_empty() =>
-        {
-            let select = |job: &String| {
-                let mut cancel = cancel.clone();
-                cancel.options.jobs = vec![job.clone()];
-                Verb::Cancel(cancel)
-            };
-            cancel.options.jobs.iter().map(select).collect()
-        }
-        _ => vec![verb],
-    }
+    dispatch(&mut verb).await.unwrap_or_else(|error| report(&verb, error)).into()
 }
 
 async fn dispatch(verb: &mut Verb) -> anyhow::Result<u8> {
-    if let Verb::Logs(logs) = verb
-        && let Some(location) = locate_pod(&logs.server, &mut logs.options).await?
-    {
-        return match location {
-            PodLocation::Run(run) => Ok(execute_on_run(verb, &run).await?.unwrap_or(FAILED)),
-            PodLocation::History(path) => {
-                let context =
-                    Context::new(offline::serve_history(&path).await?, Terminal::standard());
-                Ok(run_verb(context, verb.clone(), None).await)
-            }
-        };
-    }
-    let verb = &*verb;
-    if let Some(run) = find_run(verb.server(), &verb.build_job_query()).await?
-        && let Some(code) = execute_on_run(verb, &run).await?
-    {
-        return Ok(code);
-    }
-    if matches!(verb, Verb::Get(_) | Verb::Describe(_)) {
-        list_runs(verb.server()).iter().for_each(run_location::point_to_objects);
-    }
-    let selection = locate(verb.server(), &verb.build_job_query()).await;
+    verb.read_manifests(&Terminal::standard()).map_err(RunError::from)?;
+    let query = verb.build_job_query();
     if verb.covers_all_runs() {
-        return execute_everywhere(verb, selection).await;
+        let located = locate_server(verb.server(), &query).await;
+        return execute_everywhere(verb, located.map(|(selection, _)| selection)).await;
     }
-    let selection = selection?;
-    let Connection { client, not_found_hint, .. } = match verb {
+    let mut code = 0;
+    for (destination, jobs) in locate(verb.server(), &query).await? {
+        let result = match destination {
+            Destination::Run(run) => execute_on_run(verb, jobs, &run).await,
+            Destination::Selected(selection) => execute_on_server(verb, jobs, selection).await,
+        };
+        code = code.max(result.unwrap_or_else(|error| report(verb, error)));
+    }
+    Ok(code)
+}
+
+async fn execute_on_server(
+    verb: &Verb,
+    mut jobs: Vec<Lookup>,
+    selection: Selection,
+) -> anyhow::Result<u8> {
+    if matches!(verb, Verb::Get(_) | Verb::Describe(_)) {
+        list_runs(verb.server()).iter().for_each(live_runs::point_to_objects);
+    }
+    let was_asked = matches!(selection, Selection::Server(_));
+    let connection = match verb {
         Verb::Apply(_) | Verb::Trigger(_) => {
             selection.connect_to_server(Purpose::Submit { uses_gpus: false }).await?
         }
-        _ if verb.works_offline() && !waits_for_server(verb, &selection) => {
+        _ if verb.works_offline() && !waits_for_server(verb, &jobs, &selection) => {
             selection.connect_to_history().await?
         }
         _ => selection.connect_to_server(Purpose::Use).await?,
     };
-    Ok(run_verb(Context::new(client, Terminal::standard()), verb.clone(), not_found_hint).await)
+    let context = Context::new(connection.client, Terminal::standard());
+    let query = verb.build_job_query();
+    if !was_asked && !query.is_exact {
+        confirm(&context.client, query.access, &mut jobs).await;
+    }
+    Ok(run_verb(context, verb.clone(), jobs, connection.not_found_hint).await)
 }
 
-/// Returns `None` if the run ends first, and the history can finish the command.
-async fn execute_on_run(verb: &Verb, run: &LiveRun) -> anyhow::Result<Option<u8>> {
+async fn execute_on_run(verb: &Verb, jobs: Vec<Lookup>, run: &LiveRun) -> anyhow::Result<u8> {
     if matches!(verb, Verb::Suspend(_)) && run.info.shares_stdin {
         let message = format!(
             "cannot suspend {}: its command has the run's standard input, so it could not start \
@@ -122,21 +79,29 @@ async fn execute_on_run(verb: &Verb, run: &LiveRun) -> anyhow::Result<Option<u8>
         );
         return Err(RunError::rejected(message).into());
     }
+    let found = jobs.iter().filter_map(|Lookup { reference, result }| {
+        Some(Lookup { reference: reference.clone(), result: Ok(result.as_ref().ok()?.clone()) })
+    });
+    let found = Vec::from_iter(found);
     tokio::select! {
         biased;
-        code = run_verb(open_run(run).await?, verb.clone(), None) => Ok(Some(code)),
-        () = run.wait_for_end() => {
-            if matches!(verb, Verb::Wait(_)) {
-                return Ok(None);
-            }
-            let message = format_error(format!(
-                "{} ended before this command did; repeat it to read the history",
-                run.describe()
-            ));
-            let lacks_output = matches!(verb, Verb::Logs(_) | Verb::Results(_));
-            Err(RunError { message, exit_code: if lacks_output { FAILED } else { REJECTED } }.into())
-        }
+        code = run_verb(open_run(run).await?, verb.clone(), jobs, None) => return Ok(code),
+        () = run.wait_for_end() => {}
     }
+    if let Verb::Wait(wait) = verb
+        && wait.options.condition.is_none()
+        && let Some(path) = selection::find_data_dir(verb.server())
+    {
+        let history = Selection::Directory { path, is_default: false }.connect_to_history().await?;
+        let context = Context::new(history.client, Terminal::standard());
+        return Ok(run_verb(context, verb.clone(), found, None).await);
+    }
+    let message = format_error(format!(
+        "{} ended before this command did; repeat it to read the history",
+        run.describe()
+    ));
+    let lacks_output = matches!(verb, Verb::Logs(_) | Verb::Results(_));
+    Err(RunError { message, exit_code: if lacks_output { FAILED } else { REJECTED } }.into())
 }
 
 /// Runs the command on the server, if there is one, and on every run.
@@ -168,12 +133,12 @@ async fn execute_everywhere(
         }
     };
     context.runs = others;
-    let code = run_verb(context, verb.clone(), None).await;
+    let code = run_verb(context, verb.clone(), Vec::new(), None).await;
     Ok(if matches!(verb, Verb::Cancel(_)) && !is_complete { REJECTED } else { code })
 }
 
 async fn open_run(run: &LiveRun) -> anyhow::Result<Context> {
-    let context = Context::new(run_location::connect(run).await?, Terminal::standard());
+    let context = Context::new(live_runs::connect(run).await?, Terminal::standard());
     Ok(Context { is_run: true, ..context })
 }
 
@@ -195,11 +160,10 @@ fn report(verb: &Verb, error: anyhow::Error) -> u8 {
 }
 
 /// Returns whether the command waits for a Job that only the directory's server can finish.
-fn waits_for_server(verb: &Verb, selection: &Selection) -> bool {
+fn waits_for_server(verb: &Verb, jobs: &[Lookup], selection: &Selection) -> bool {
     let history = selection.data_dir().and_then(LocalHistory::open);
     let (Verb::Wait(_), Some(history)) = (verb, history) else { return false };
-    verb.build_job_query().jobs.iter().any(|job| {
-        let found = history.find_job(job.namespace.as_deref().unwrap_or("default"), &job.name);
-        matches!(found, Ok(Some(LocalJob { run_id: None, outcome: JobOutcome::Active, .. })))
+    jobs.iter().flat_map(|job| &job.result).any(|job| {
+        matches!(history.read_newest(job), Ok(LocalJob { run_id: None, is_active: true, .. }))
     })
 }

@@ -19,16 +19,16 @@ mod with;
 use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
-use piecework_cli::JobAccess;
-use piecework_jobs::{command::caller::Caller, history::parse_job};
+use piecework_cli::{JobQuery, options::Scope};
+use piecework_jobs::{command::caller::Caller, names::Access};
 use piecework_manifests::error::{COMPLETE, REJECTED};
 
 pub use self::with::{NOT_EXECUTABLE, NOT_FOUND, SERVER_FAILED};
 use crate::{
     cli::{Arguments, Command, config::LogFormat, node::RuntimeChoice, store::StoreCommand},
     client::{
-        job_location::locate,
         local_jobs::{LocalHistory, LocalJob},
+        locate::locate_server,
         selection::Selection,
     },
     data_dir::{self, ephemeral::find_enclosing_data_dir},
@@ -177,20 +177,28 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
 /// Decides where a Job is rerun: that of a `run` on a temporary server, and any other on its own.
 /// Leaves no thread behind, so the process can still enter a user namespace.
 fn locate_rerun(options: &mut RerunOptions) -> anyhow::Result<()> {
-    let query = options.target.build_job_query(JobAccess::Read, [&options.selection.job]);
+    let scope = Scope { namespace: options.target.namespace.clone() };
+    let query = JobQuery::new(Access::Read, &scope, [options.selection.job.clone()]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let selection = runtime.block_on(locate(&options.server, &query)).map_err(run::reject)?;
+    let (selection, mut jobs) =
+        runtime.block_on(locate_server(&options.server, &query)).map_err(run::reject)?;
+    let resolved = jobs.pop().and_then(|job| job.result.ok());
+    // The rerun is created beside its Job.
+    if let Some(job) = resolved.as_ref().filter(|job| job.namespace != "default") {
+        options.target.namespace = Some(job.namespace.clone());
+    }
+    options.selection.resolved.clone_from(&resolved);
     let Some(history) = selection.data_dir().and_then(LocalHistory::open) else {
         // This fails for a directory that has neither a server nor a history.
         return runtime.block_on(selection.connect_to_history()).map(drop);
     };
-    let job = find_rerun_job(options, &history);
+    let job = resolved.as_ref().and_then(|job| history.read_newest(job).ok());
     // Like other options, this one stays as it was. An older import would run without it.
-    let earlier_engine = job.as_ref().and_then(|job| history.find_engine(job));
+    let earlier_engine = resolved.as_ref().and_then(|job| history.find_engine(job));
     let engine = &mut options.temporary.engine.images_from;
     *engine = engine.or(earlier_engine);
     // A command names the exact version of its image, but a manifest does not.
-    if let (Some(engine), Some(LocalJob { run_id: Some(_), directory: None, .. })) =
+    if let (Some(engine), Some(LocalJob { run_id: Some(_), is_command: false, .. })) =
         (earlier_engine, &job)
     {
         ensure!(
@@ -215,11 +223,6 @@ fn locate_rerun(options: &mut RerunOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn find_rerun_job(options: &RerunOptions, history: &LocalHistory) -> Option<LocalJob> {
-    let namespace = options.target.namespace.as_deref().unwrap_or("default");
-    history.find_job(namespace, &parse_job(&options.selection.job).ok()?).ok()?
-}
-
 /// Returns `false` if the command will run only host processes.
 fn needs_namespaces(command: &Command) -> bool {
     let is_optional = match command {
@@ -239,9 +242,12 @@ fn needs_namespaces(command: &Command) -> bool {
 
 fn reruns_on_host(options: &RerunOptions) -> bool {
     let history = options.temporary.directory.as_deref().and_then(LocalHistory::open);
-    let job = history.and_then(|history| find_rerun_job(options, &history));
+    let ran_on_host =
+        history.zip(options.selection.resolved.as_ref()).is_some_and(|(history, job)| {
+            history.read_newest(job).is_ok_and(|newest| history.uses_host(&newest))
+        });
     let changes = &options.selection.changes;
-    changes.host || (changes.image.is_none() && job.is_some_and(|job| job.uses_host))
+    changes.host || (changes.image.is_none() && ran_on_host)
 }
 
 /// Returns the `--data-dir` option if the command uses the embedded runtime or its image store.

@@ -6,23 +6,19 @@ use std::{
 };
 
 use futures::{StreamExt, future::OptionFuture};
-use piecework_cli::{JobAccess, JobQuery, terminal::Terminal};
-use piecework_client::{
-    path::escape,
-    untyped::{ApiClient, Failure},
-};
+use piecework_cli::{JobQuery, Lookup, terminal::Terminal};
+use piecework_client::{path::escape, untyped::ApiClient};
 use piecework_dashboard::{Gateway, Mode};
-use piecework_jobs::command::caller::Caller;
-use piecework_jobs::{scheduled_runs::resolve_to_job, sweep::Sweep};
+use piecework_jobs::{command::caller::Caller, names::Access};
 use piecework_manifests::error::RunError;
 
 use crate::{
     cli::ui::UiOptions,
     client::{
-        job_location::locate,
+        live_runs::{self, list_runs},
         local_jobs::LocalHistory,
-        namespace, offline, print_note,
-        run_location::{self, find_run, list_runs},
+        locate::{Destination, confirm, locate},
+        offline, print_note,
         selection::{Connection, Selection, select_directory},
     },
     dashboard::{self, LinkPrinter, format_job_page},
@@ -41,22 +37,28 @@ const SERVER_POLL_PERIOD: Duration = Duration::from_secs(1);
 /// Fails if there is neither a server nor a history, if the Job is unknown or its name is
 /// ambiguous, or if the port is taken.
 pub async fn execute(
-    mut options: UiOptions,
+    options: UiOptions,
     caller: Caller,
     browser: Option<BrowserLauncher>,
 ) -> anyhow::Result<()> {
-    let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
-    namespace::infer(&options.server, &query, &mut options.scope).await?;
-    let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
-    let source = Source::choose(&options, &query).await?;
-    let client = &source.client;
-    let namespace = options.scope.namespace.as_deref();
-    let default_namespace = namespace.unwrap_or(client.default_namespace()).to_owned();
-    let page = match (&options.job, namespace) {
-        (Some(job), _) => {
-            let job = find_job(client, &default_namespace, job).await.map_err(RunError::from)?;
-            format_job_page(&default_namespace, &job)
-        }
+    let query = JobQuery::new(Access::Read, &options.scope, options.job.clone());
+    let (destination, mut jobs) = locate(&options.server, &query).await?.remove(0);
+    if jobs.is_empty() && !list_runs(&options.server).is_empty() {
+        print_note("To watch a `piecework run` in progress, use `piecework ui JOB`.");
+    }
+    let was_asked = !matches!(destination, Destination::Selected(Selection::Directory { .. }));
+    let source = Source::connect(destination).await?;
+    let client = ApiClient::new(source.client.clone(), Terminal::standard());
+    if !was_asked {
+        confirm(&client, Access::Read, &mut jobs).await;
+    }
+    let select_run = async |job: Lookup| job.result?.select_run(&client).await;
+    let job = OptionFuture::from(jobs.pop().map(select_run)).await;
+    let job = job.transpose().map_err(RunError::from)?;
+    let namespace = job.as_ref().map(|job| &job.namespace).or(options.scope.namespace.as_ref());
+    let default_namespace = namespace.cloned().unwrap_or(client.default_namespace().into());
+    let page = match (&job, namespace) {
+        (Some(job), _) => format_job_page(&job.namespace, &job.uid),
         (None, Some(namespace)) => format!("/?namespace={}", escape(namespace)),
         (None, None) => "/".to_owned(),
     };
@@ -90,20 +92,6 @@ pub async fn execute(
     Ok(())
 }
 
-/// Returns the name or UID that `argument` means. The dashboard waits for an unreachable server.
-async fn find_job(
-    client: &kube::Client,
-    namespace: &str,
-    argument: &str,
-) -> Result<String, Failure> {
-    let client = ApiClient::new(client.clone(), Terminal::standard());
-    let job = resolve_to_job(&client, namespace, argument).await?;
-    match Sweep::find(&client.silence(), namespace, &job).await {
-        Err(failure) if failure.is_not_found() => Err(failure),
-        _ => Ok(job),
-    }
-}
-
 /// What a dashboard shows.
 struct Source {
     client: kube::Client,
@@ -115,25 +103,16 @@ struct Source {
 }
 
 impl Source {
-    /// Chooses the run, server or history that has the named Job. Without a name, that is the
-    /// chosen server.
-    async fn choose(options: &UiOptions, query: &JobQuery) -> anyhow::Result<Self> {
-        if let Some(run) = find_run(&options.server, query).await? {
-            run.release();
-            let client = run_location::connect(&run).await?;
-            let server = "piecework run".into();
-            return Ok(Self {
-                client,
-                mode: Mode::Run,
-                server,
-                run: Some(run),
-                awaited_directory: None,
-            });
-        }
-        let selection = locate(&options.server, query).await?;
-        if query.jobs.is_empty() && !list_runs(&options.server).is_empty() {
-            print_note("To watch a `piecework run` in progress, use `piecework ui JOB`.");
-        }
+    async fn connect(destination: Destination) -> anyhow::Result<Self> {
+        let selection = match destination {
+            Destination::Selected(selection) => selection,
+            Destination::Run(run) => {
+                run.release();
+                let (client, server) = (live_runs::connect(&run).await?, "piecework run".into());
+                let run = Some(run);
+                return Ok(Self { client, mode: Mode::Run, server, run, awaited_directory: None });
+            }
+        };
         let directory = selection.data_dir().map(PathBuf::from);
         // The dashboard needs a server to submit and rerun.
         let error = match selection.connect_to_server(Purpose::Use).await {

@@ -51,9 +51,9 @@ use self::{
 };
 use crate::{
     client::{
-        job_location::locate,
         kubeconfig::load_config,
         local_jobs::LocalHistory,
+        locate::locate_server,
         offline, print_note, print_warning,
         selection::{self, Connection, Selection},
     },
@@ -141,7 +141,12 @@ pub async fn run(
         if !attach || target.dry_run {
             return Ok(None);
         }
-        require_server(locate(&server, &after).await, choose_purpose(check, &gpus)).await.map(Some)
+        require_server(
+            locate_server(&server, &after).await.map(|(selection, _)| selection),
+            choose_purpose(check, &gpus),
+        )
+        .await
+        .map(Some)
     };
     let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
     let local = (!attach).then_some(&temporary);
@@ -284,7 +289,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         if target.dry_run {
             return Ok(None);
         }
-        let selection = locate(&server, &after).await;
+        let selection = locate_server(&server, &after).await.map(|(selection, _)| selection);
         let connection = require_server(selection, choose_purpose(check, &gpus)).await?;
         if let Some(name) = &schedule_name {
             connection.left_behind.ensure_unused(name).map_err(reject)?;

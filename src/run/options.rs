@@ -6,13 +6,14 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Arg, ArgGroup, Args, builder::Resettable};
 use piecework_cli::{
-    JobAccess, JobQuery, ServerFlags,
+    JobQuery, ServerFlags,
     job_options::{CommandOptions, PolicyOptions},
     options::Scope,
     submission::{
         AdaptOptions, FieldOptions, ManifestFormat, ManifestSources, OutputOptions, RerunSelection,
     },
 };
+use piecework_jobs::names::{Access, JobName};
 use piecework_manifests::error::RunError;
 
 use crate::cli::{
@@ -194,19 +195,14 @@ impl TargetOptions {
         }
     }
 
-    /// Returns the query for `names` in this namespace.
-    pub fn build_job_query<'a>(
-        &self,
-        access: JobAccess,
-        names: impl IntoIterator<Item = &'a String>,
-    ) -> JobQuery {
-        JobQuery::new(access, &Scope { namespace: self.namespace.clone() }, names)
-    }
-
     /// Returns the query for the Jobs that `--after` and its variants name.
     pub fn build_dependency_query(&self, policies: &PolicyOptions) -> JobQuery {
         let PolicyOptions { after, after_failure, after_any, .. } = policies;
-        self.build_job_query(JobAccess::Watch, after.iter().chain(after_failure).chain(after_any))
+        let names =
+            after.iter().chain(after_failure).chain(after_any).map(|name| JobName::of_job(name));
+        let query =
+            JobQuery::new(Access::Watch, &Scope { namespace: self.namespace.clone() }, names);
+        JobQuery { is_exact: true, ..query }
     }
 }
 

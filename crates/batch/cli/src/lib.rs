@@ -28,7 +28,7 @@
 //! # async fn example(client: kube::Client) {
 //! let args = Args::parse_from(["piecework", "get", "jobs", "-o", "wide"]);
 //! let context = Context::new(client, Terminal::standard());
-//! let exit_code = piecework_cli::run_verb(context, args.command, None).await;
+//! let exit_code = piecework_cli::run_verb(context, args.command, Vec::new(), None).await;
 //! assert_eq!(exit_code, 0);
 //! # }
 //! ```
@@ -51,7 +51,7 @@ mod verb;
 use std::sync::Arc;
 
 pub use commands::image;
-pub use job_query::{JobAccess, JobQuery, JobReference};
+pub use job_query::{JobQuery, JobReference, Lookup};
 use piecework_client::{
     clock::{Clock, SystemClock},
     untyped::{ApiClient, Failure},
@@ -95,26 +95,28 @@ impl Context {
     }
 }
 
-/// Runs a command and returns its exit code. Errors are printed to stderr, followed by
+/// Runs a command on the `jobs` of its [`Verb::build_job_query`], and returns its exit code. Errors are printed to stderr, followed by
 /// `not_found_hint` if a command that reads the history does not find its object.
 pub fn run_verb(
     context: Context,
     verb: Verb,
+    jobs: Vec<Lookup>,
     not_found_hint: Option<String>,
 ) -> futures::future::LocalBoxFuture<'static, u8> {
     let context = context.for_server(verb.server());
     // Boxed so that the future is compiled in this crate instead of in each caller.
-    Box::pin(async move { run_with_context(&context, verb, not_found_hint).await })
+    Box::pin(async move { run_with_context(&context, verb, jobs, not_found_hint).await })
 }
 
 /// Like [`run_verb`], with an explicit context.
 pub(crate) async fn run_with_context(
     context: &Context,
     verb: Verb,
+    jobs: Vec<Lookup>,
     not_found_hint: Option<String>,
 ) -> u8 {
     let reads_history = verb.works_offline();
-    match Box::pin(verb.execute(context)).await {
+    match Box::pin(verb.execute(context, jobs)).await {
         Ok(code) => code,
         // Exit quietly on a broken pipe.
         Err(Failure::ClosedPipe) => 0,

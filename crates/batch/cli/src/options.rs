@@ -129,17 +129,6 @@ pub struct LogsOptions {
     pub prefix: bool,
     #[command(flatten)]
     pub job: JobLogsOptions,
-    /// Set if `target` is a Pod that only the history has.
-    #[arg(skip)]
-    pub recorded_pod: Option<RecordedPod>,
-}
-
-/// Identifies a Pod in the history.
-#[derive(Debug, Clone)]
-pub struct RecordedPod {
-    pub name: String,
-    /// The Job in whose record it is.
-    pub job_uid: String,
 }
 
 /// The options of `logs` that select attempts of a Job.
@@ -173,13 +162,6 @@ impl LogsOptions {
     /// Returns whether no option selects containers.
     pub(crate) fn uses_default_container(&self) -> bool {
         self.named_container().is_none() && !self.all_containers
-    }
-
-    /// Returns the name in `target`, if that can be a Pod.
-    pub fn find_pod_name(&self) -> Option<&str> {
-        let target = self.target.as_deref().filter(|_| !self.job.is_set())?;
-        let (kind, name) = target.split_once('/').unwrap_or(("pod", target));
-        matches!(kind, "pod" | "pods" | "po").then_some(name)
     }
 
     /// Returns the container given by flag or position. An empty name counts as unset.

@@ -1,18 +1,17 @@
 //! Parses `TYPE[,TYPE] [NAME...]`, `TYPE/NAME...` and `JOB` arguments.
 
-use kube::ResourceExt;
 use piecework_api::{
     kinds::{self, Kind},
     names,
 };
 use piecework_client::untyped::{Failure, discovery::Resources};
 use piecework_jobs::{
-    scheduled_runs::{Named, resolve},
+    names::{Kind as NameKind, Resolved},
     suggestion::suggest,
     sweep::Sweep,
 };
 
-use crate::{Context, commands::select::resolve_namespace, options::Scope};
+use crate::{Context, Lookup};
 
 /// A resource type with object names. An empty list means all objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,36 +25,34 @@ pub struct ResourceTarget {
 /// Jobs of the words after it.
 pub fn find_bare_name<'a>(resources: &Resources, args: &'a [String]) -> Option<&'a str> {
     match args {
-        [word] if is_name(word) && resources.find_all(word).is_err() => Some(word),
+        [word] if may_name_job(word) && resources.find_all(word).is_err() => Some(word),
         _ => None,
     }
 }
 
-/// Replaces a bare name by what it means in other commands, as `TYPE/NAME`: a schedule, or the last
-/// run of a Job. `with_earlier_runs` adds the others.
+/// Returns the objects that a bare name stands for: a schedule, or the last run of a Job.
+/// `with_earlier_runs` adds the others. Returns none if `args` are in one of kubectl's forms.
 ///
 /// # Errors
 ///
 /// Fails with a 404 if the server has none of them, or if a request fails.
-pub async fn qualify(
+pub async fn find_objects(
     context: &Context,
     resources: &Resources,
-    scope: &Scope,
     args: &[String],
+    job: Option<Lookup>,
     with_earlier_runs: bool,
-) -> Result<Vec<String>, Failure> {
-    let Some(name) = find_bare_name(resources, args) else { return Ok(args.to_vec()) };
-    let namespace = resolve_namespace(context, scope);
-    if let Named::Schedule(name) = resolve(&context.client, namespace, name).await? {
-        return Ok(vec![format!("cronjobs.batch/{name}")]);
-    }
-    let sweep = match Sweep::find(&context.client, namespace, name).await {
+) -> Result<Vec<Resolved>, Failure> {
+    let Some((name, job)) = find_bare_name(resources, args).zip(job) else { return Ok(Vec::new()) };
+    let sweep = match job.result {
+        Ok(schedule) if schedule.kind == NameKind::Schedule => return Ok(vec![schedule]),
+        Ok(job) => Sweep::open(&context.client, &job).await?,
         Err(failure) if failure.is_not_found() => {
             let message =
                 format!("the server doesn't have a resource type or a Job named {name:?}");
             return Err(Failure::NotFound(message));
         }
-        sweep => sweep?,
+        Err(failure) => return Err(failure),
     };
     let mut runs = vec![sweep.newest.clone()];
     // The name of a rerun means only that Job.
@@ -75,20 +72,22 @@ pub async fn qualify(
             "job/{name} is only in the history; see `{history}`"
         )));
     }
-    Ok(runs.iter().map(|run| format!("jobs.batch/{}", run.job.name_any())).collect())
+    Ok(runs.iter().map(|run| Resolved::from_object(NameKind::Job, &run.job.metadata)).collect())
 }
 
-/// Returns whether [`qualify`] may take `word` for a Job. Only the server knows its custom types.
+/// Returns `TYPE/NAME` for each of the `objects` of a bare name, or else `args`.
+pub fn qualify(args: &[String], objects: &[Resolved]) -> Vec<String> {
+    let format = |object: &Resolved| object.to_string().replacen('/', "s.batch/", 1);
+    if objects.is_empty() { args.to_vec() } else { objects.iter().map(format).collect() }
+}
+
+/// Returns whether [`find_objects`] may take `word` for a Job. Only the server knows its custom types.
 pub fn may_name_job(word: &str) -> bool {
     let has_name = |kind: &Kind| {
         [&kind.plural, &kind.singular].iter().any(|name| *name == word)
             || kind.short_names.iter().chain(kind.categories).any(|name| *name == word)
     };
-    is_name(word) && !kinds::served_kinds().any(has_name)
-}
-
-fn is_name(word: &str) -> bool {
-    names::validate_dns_subdomain(word).is_empty()
+    names::validate_dns_subdomain(word).is_empty() && !kinds::served_kinds().any(has_name)
 }
 
 /// Parses the positional arguments of `get`, `describe`, `delete` and `wait`.

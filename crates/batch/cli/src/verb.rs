@@ -2,10 +2,11 @@
 
 use clap::Subcommand;
 use piecework_client::untyped::Failure;
+use piecework_jobs::names::{Access, JobName, Kind, Resolved};
 use piecework_manifests::read::read_all;
 
 use crate::{
-    Context, JobAccess, JobQuery, ServerFlags, WithServer,
+    Context, JobQuery, Lookup, ServerFlags, WithServer,
     commands::{
         apply,
         cancel::{self, CancelOptions},
@@ -90,32 +91,14 @@ impl Verb {
         }
     }
 
-    /// Returns the Job argument if the command only reads and the user has left it out.
-    ///
-    /// `wait` has no default, because `wait $(piecework submit ...)` would then succeed for an earlier
-    /// Job when the submission fails.
-    pub fn find_omitted_job(&mut self) -> Option<(&mut Scope, &mut Option<String>)> {
-        let (scope, job) = match self {
-            Self::Why(WithServer { options, .. }) => (&mut options.scope, &mut options.workload),
-            Self::Results(WithServer { options, .. }) => (&mut options.scope, &mut options.job),
-            Self::Logs(WithServer { options, .. }) if options.selector.is_none() => {
-                (&mut options.scope, &mut options.target)
-            }
-            _ => return None,
-        };
-        job.is_none().then_some((scope, job))
-    }
-
-    /// Returns the namespace option if the command only reads.
-    pub fn find_read_scope(&mut self) -> Option<&mut Scope> {
+    /// Returns the namespace option of a command that can address objects as kubectl does.
+    fn find_object_scope(&mut self) -> Option<&mut Scope> {
         Some(match self {
             Self::Get(verb) => &mut verb.options.scope,
             Self::Describe(verb) => &mut verb.options.scope,
             Self::Logs(verb) => &mut verb.options.scope,
             Self::Wait(verb) if verb.options.filenames.is_empty() => &mut verb.options.scope,
-            Self::Results(verb) => &mut verb.options.scope,
-            Self::History(verb) if !verb.options.purge => &mut verb.options.scope,
-            Self::Why(verb) => &mut verb.options.scope,
+            Self::Delete(verb) if verb.options.filenames.is_empty() => &mut verb.options.scope,
             Self::Top(verb) => &mut verb.options.scope,
             _ => return None,
         })
@@ -141,8 +124,14 @@ impl Verb {
     }
 
     /// Returns the Jobs that the command names, after [`Self::read_manifests`].
+    ///
+    /// Commands that only read default to the user's last Job. `wait` does not, because `wait
+    /// $(piecework submit ...)` would then succeed for an earlier Job when the submission fails.
     pub fn build_job_query(&self) -> JobQuery {
-        use JobAccess::{Control, Object, Outcome, Purge, Read, Watch};
+        use Access::{Control, Object, Purge, Read, Watch};
+        let read = |scope, name: &Option<JobName>| {
+            JobQuery::new(Read, scope, [name.clone().unwrap_or(JobName::LAST)])
+        };
         match self {
             Self::Get(WithServer { options: GetOptions { scope, targets, .. }, .. })
             | Self::Describe(WithServer {
@@ -153,42 +142,44 @@ impl Verb {
                 JobQuery::from_targets(Control, scope, targets)
                     .add_manifests(scope, objects.as_deref())
             }
-            Self::Logs(WithServer { options, .. }) => {
-                let query = JobQuery::new(Read, &options.scope, &options.target);
-                JobQuery { access: if query.jobs.is_empty() { Object } else { Read }, ..query }
-            }
+            Self::Logs(verb) => logs::build_job_query(&verb.options),
             Self::Wait(WithServer { options, .. }) => {
                 let WaitOptions { scope, targets, objects, .. } = options;
-                let query = match options.condition.as_deref() {
-                    None => JobQuery::new(Outcome, scope, wait_outcome::list_names(options)),
+                let access = match options.condition.as_deref() {
+                    None => return wait_outcome::build_job_query(options),
                     Some(_) if options.all || options.selector.is_some() => {
-                        JobQuery { access: Watch, jobs: Vec::new() }
+                        return JobQuery::without_jobs(Watch);
                     }
-                    Some("create" | "delete") => JobQuery::from_targets(Object, scope, targets),
-                    Some(_) => JobQuery::from_targets(Watch, scope, targets),
+                    Some("create" | "delete") => Object,
+                    Some(_) => Watch,
                 };
-                query.add_manifests(scope, objects.as_deref())
+                JobQuery::from_targets(access, scope, targets)
+                    .add_manifests(scope, objects.as_deref())
             }
-            Self::History(WithServer { options, .. }) => JobQuery::new(
-                if options.purge { Purge } else { Read },
-                &options.scope,
-                &options.job,
-            ),
-            Self::Results(verb) => JobQuery::new(Read, &verb.options.scope, &verb.options.job),
-            Self::Why(verb) => verb.options.build_job_query(),
-            Self::Suspend(verb) | Self::Resume(verb) => verb.options.build_job_query(),
-            Self::Cancel(verb) => JobQuery::new(Control, &verb.options.scope, &verb.options.jobs),
-            Self::Update(verb) => JobQuery::new(Control, &verb.options.scope, [&verb.options.job]),
+            Self::History(WithServer { options, .. }) => {
+                let access = if options.purge { Purge } else { Read };
+                JobQuery::new(access, &options.scope, options.job.clone())
+            }
+            Self::Results(verb) => read(&verb.options.scope, &verb.options.job),
+            Self::Why(verb) => read(&verb.options.scope, &verb.options.workload),
+            Self::Suspend(WithServer { options, .. })
+            | Self::Resume(WithServer { options, .. }) => {
+                JobQuery::new(Control, &options.scope, options.workloads.clone())
+            }
+            Self::Cancel(WithServer { options, .. }) => {
+                JobQuery::new(Control, &options.scope, options.jobs.clone())
+            }
+            Self::Update(WithServer { options, .. }) => {
+                JobQuery::new(Control, &options.scope, [options.job.clone()])
+            }
             Self::Top(verb) => verb.options.build_job_query(),
-            Self::Usage(_) => JobQuery { access: Read, jobs: Vec::new() },
+            Self::Usage(_) => JobQuery::without_jobs(Read),
             // `apply --force` deletes the Jobs that it cannot update.
             Self::Apply(WithServer { options, .. }) if options.force => {
-                let query = JobQuery { access: Control, jobs: Vec::new() };
-                query.add_manifests(&options.scope, options.objects.as_deref())
+                JobQuery::without_jobs(Control)
+                    .add_manifests(&options.scope, options.objects.as_deref())
             }
-            Self::Apply(_) | Self::Queue(_) | Self::Trigger(_) => {
-                JobQuery { access: Object, jobs: Vec::new() }
-            }
+            Self::Apply(_) | Self::Queue(_) | Self::Trigger(_) => JobQuery::without_jobs(Object),
         }
     }
 
@@ -205,7 +196,7 @@ impl Verb {
     pub fn works_offline(&self) -> bool {
         match self {
             Self::Wait(verb) => verb.options.condition.is_none(),
-            Self::Why(verb) => verb.options.names_job(),
+            Self::Why(verb) => verb.options.workload.iter().all(|name| name.may_be(Kind::Job)),
             _ => {
                 matches!(self, Self::Logs(_) | Self::Results(_) | Self::History(_) | Self::Usage(_))
             }
@@ -213,28 +204,49 @@ impl Verb {
     }
 
     /// Runs the command and returns its exit code.
-    pub(crate) async fn execute(mut self, context: &Context) -> Result<u8, Failure> {
+    pub(crate) async fn execute(
+        mut self,
+        context: &Context,
+        mut jobs: Vec<Lookup>,
+    ) -> Result<u8, Failure> {
         self.read_manifests(&context.terminal)?;
+        let found = jobs.iter().flat_map(|job| &job.result);
+        let mut namespaces = found.map(|job| &job.namespace);
+        if let Some(namespace) =
+            namespaces.next().filter(|first| namespaces.all(|one| one == *first))
+            && let Some(scope) = self.find_object_scope()
+            && namespace != context.client.default_namespace()
+        {
+            scope.namespace = Some(namespace.clone());
+        }
+        let mut take_job = || jobs.pop().map(|job| job.result);
+        let require = |job: Option<Result<Resolved, Failure>>| {
+            job.unwrap_or_else(|| Err(Failure::usage("this command needs a Job")))
+        };
         match self {
-            Self::Get(verb) => get::get(context, verb.options).await?,
-            Self::Describe(verb) => describe::describe(context, verb.options).await?,
-            Self::Logs(verb) => logs::logs(context, verb.options).await?,
+            Self::Get(verb) => get::get(context, verb.options, jobs.pop()).await?,
+            Self::Describe(verb) => describe::describe(context, verb.options, jobs.pop()).await?,
+            Self::Logs(verb) => logs::logs(context, verb.options, jobs.pop()).await?,
             Self::Apply(verb) => apply::apply(context, verb.options).await?,
-            Self::Delete(verb) => delete::delete(context, verb.options).await?,
+            Self::Delete(verb) => delete::delete(context, verb.options, jobs.pop()).await?,
             Self::Wait(verb) => match &verb.options.condition {
                 Some(condition) => wait::wait(context, condition, &verb.options).await?,
-                None => return wait_outcome::wait(context, &verb.options).await,
+                None => return wait_outcome::wait(context, &verb.options, jobs).await,
             },
-            Self::Results(verb) => results::results(context, verb.options).await?,
-            Self::History(verb) => history::history(context, verb.options).await?,
-            Self::Why(verb) => why::why(context, verb.options).await?,
+            Self::Results(verb) => {
+                results::results(context, verb.options, require(take_job())?).await?
+            }
+            Self::History(verb) => history::history(context, verb.options, take_job()).await?,
+            Self::Why(verb) => why::why(context, verb.options, require(take_job())?).await?,
             Self::Queue(verb) => queue::queue(context, verb.options).await?,
-            Self::Top(verb) => top::top(context, verb.options).await?,
+            Self::Top(verb) => top::top(context, verb.options, jobs.pop()).await?,
             Self::Usage(verb) => usage::usage(context, verb.options).await?,
-            Self::Suspend(verb) => suspend::set_suspended(context, verb.options, true).await?,
-            Self::Resume(verb) => suspend::set_suspended(context, verb.options, false).await?,
-            Self::Update(verb) => update::update(context, verb.options).await?,
-            Self::Cancel(verb) => cancel::cancel(context, verb.options).await?,
+            Self::Suspend(_) => suspend::set_suspended(context, jobs, true).await?,
+            Self::Resume(_) => suspend::set_suspended(context, jobs, false).await?,
+            Self::Update(verb) => {
+                update::update(context, verb.options, require(take_job())?).await?
+            }
+            Self::Cancel(verb) => cancel::cancel(context, verb.options, jobs).await?,
             Self::Trigger(verb) => trigger::trigger(context, verb.options).await?,
         }
         Ok(0)

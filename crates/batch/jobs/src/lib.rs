@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`command`] | Which Job do these options make? |
 //! | [`submit`] | What happens before and after that Job is created? |
+//! | [`names`] | Which Job does this name mean? |
 //! | [`sweep`] | Which reruns belong to it, and which one holds each item? |
 //! | [`results`] | What did each item print and write? |
 //! | [`verdict`] | Are those results whole and current? |
@@ -19,12 +20,11 @@
 pub mod command;
 pub mod control;
 pub mod history;
-pub mod last_job;
 pub mod limits;
+pub mod names;
 pub mod object;
 pub mod results;
 pub mod resume;
-pub mod scheduled_runs;
 pub mod state;
 pub mod submit;
 pub mod suggestion;

@@ -6,12 +6,12 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{
     control::{find_job, request_cancellation, steering::cancel_items},
     history::HistoryClient,
+    names::JobName,
     object::authorship::list_own_unfinished_jobs,
-    scheduled_runs::{check_argument, require_job},
 };
 
 use super::select::resolve_namespace;
-use crate::{Context, options::Scope};
+use crate::{Context, Lookup, options::Scope};
 
 /// Options for `cancel`.
 #[derive(Debug, Clone, Args)]
@@ -24,8 +24,8 @@ Examples:
   piecework cancel --all")]
 pub struct CancelOptions {
     /// The Jobs, as `NAME` or `job/NAME`.
-    #[arg(required_unless_present = "all", value_name = "JOB", value_parser = check_argument)]
-    pub jobs: Vec<String>,
+    #[arg(required_unless_present = "all", value_name = "JOB", value_parser = JobName::parse)]
+    pub jobs: Vec<JobName>,
     /// Cancel all your unfinished Jobs in the namespace, including those of `piecework run`.
     /// With `-n MEMBER`, cancel those of a team's member. Schedules continue.
     #[arg(long, conflicts_with = "jobs")]
@@ -42,24 +42,30 @@ pub struct CancelOptions {
 /// # Errors
 ///
 /// Fails if a Job's controller would ignore the annotation, or if a request fails.
-pub async fn cancel(context: &Context, options: CancelOptions) -> Result<(), Failure> {
+pub async fn cancel(
+    context: &Context,
+    options: CancelOptions,
+    jobs: Vec<Lookup>,
+) -> Result<(), Failure> {
     if options.all {
         return cancel_all(context, &options.scope).await;
     }
-    let namespace = resolve_namespace(context, &options.scope);
-    let history = HistoryClient::discover_on_server(&context.client).await?;
-    if let Some(items) = &options.index {
-        let [name] = &options.jobs[..] else {
-            return Err(Failure::usage("--index selects the items of one Job; name only that Job"));
-        };
-        let name = require_job(&context.client, namespace, name).await?;
-        let job = find_job(&context.client, namespace, &name).await?;
-        let result = cancel_items(&context.client, job, history.as_ref(), items).await?;
-        return context.terminal.write_result(&format!("{result}\n"));
+    if options.index.is_some() && options.jobs.len() > 1 {
+        return Err(Failure::usage("--index selects the items of one Job; name only that Job"));
     }
+    let client = &context.client;
+    let history = HistoryClient::discover_on_server(client).await?;
+    let cancel_one = async |job: Lookup| {
+        let job = find_job(client, job.result?).await?;
+        let result = match &options.index {
+            Some(items) => cancel_items(client, job, history.as_ref(), items).await?,
+            None => request_cancellation(client, &job, history.as_ref()).await?,
+        };
+        context.terminal.write_result(&format!("{result}\n"))
+    };
     let mut failures = Vec::new();
-    for name in &options.jobs {
-        failures.extend(cancel_job(context, namespace, name, history.as_ref()).await.err());
+    for job in jobs {
+        failures.extend(cancel_one(job).await.err());
     }
     Failure::combine(failures)
 }
@@ -93,16 +99,4 @@ async fn cancel_own_jobs(
         results.push(request_cancellation(&context.client, &job, history.as_ref()).await);
     }
     Ok(results)
-}
-
-async fn cancel_job(
-    context: &Context,
-    namespace: &str,
-    name: &str,
-    history: Option<&HistoryClient>,
-) -> Result<(), Failure> {
-    let name = require_job(&context.client, namespace, name).await?;
-    let job = find_job(&context.client, namespace, &name).await?;
-    let result = request_cancellation(&context.client, &job, history).await?;
-    context.terminal.write_result(&format!("{result}\n"))
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::select::{Selection, select};
-use crate::{Context, options::DeleteOptions, target};
+use crate::{Context, Lookup, options::DeleteOptions, target};
 
 /// Deletes the selected objects and prints one line for each.
 ///
@@ -23,14 +23,18 @@ use crate::{Context, options::DeleteOptions, target};
 ///
 /// Fails if the options or the selection are invalid. Failed deletions and timeouts are returned
 /// together at the end.
-pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Failure> {
-    let body = build_delete_options(&options)?;
+pub async fn delete(
+    context: &Context,
+    options: DeleteOptions,
+    job: Option<Lookup>,
+) -> Result<(), Failure> {
+    let mut body = build_delete_options(&options)?;
     let resources = Resources::discover(&context.client).await?;
-    let qualifying = target::qualify(context, &resources, &options.scope, &options.targets, true);
-    let targets = match qualifying.await {
+    let named = match target::find_objects(context, &resources, &options.targets, job, true).await {
         Err(failure) if options.ignore_not_found && failure.is_not_found() => return Ok(()),
-        targets => targets?,
+        named => named?,
     };
+    let targets = target::qualify(&options.targets, &named);
     let selection = Selection {
         targets: &targets,
         objects: options.objects.as_deref(),
@@ -63,6 +67,11 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     let mut pending = Vec::new();
     let mut jobs = Vec::new();
     for object in selected {
+        // Another Job may take the name while its earlier runs are being deleted.
+        if let Some(meant) = named.iter().find(|one| one.name == object.name && !one.uid.is_empty())
+        {
+            body["preconditions"] = json!({"uid": meant.uid});
+        }
         match context.client.delete(&object.path(), &body).await {
             Ok(response) => {
                 let verb = if options.force { "force deleted" } else { "deleted" };

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::select::resolve_namespace;
 use crate::{
-    Context,
+    Context, Lookup,
     options::GetOptions,
     output::{
         OutputFormat, strip_managed_fields,
@@ -36,15 +36,19 @@ struct WatchStart {
 }
 
 /// Prints the requested objects.
-pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> {
+pub async fn get(
+    context: &Context,
+    options: GetOptions,
+    job: Option<Lookup>,
+) -> Result<(), Failure> {
     let format = OutputFormat::parse(options.output.as_deref())?;
     let resources = Resources::discover(&context.client).await?;
-    let qualifying = target::qualify(context, &resources, &options.scope, &options.targets, false);
-    let targets = match qualifying.await {
-        Err(failure) if options.ignore_not_found && failure.is_not_found() => return Ok(()),
-        targets => targets?,
-    };
-    let targets = target::parse(&targets)?;
+    let objects =
+        match target::find_objects(context, &resources, &options.targets, job, false).await {
+            Err(failure) if options.ignore_not_found && failure.is_not_found() => return Ok(()),
+            objects => objects?,
+        };
+    let targets = target::parse(&target::qualify(&options.targets, &objects))?;
     let mut queries = Vec::new();
     for target in &targets {
         for resource in resources.find_all(&target.kind)? {

@@ -8,7 +8,7 @@ use kube::ResourceExt;
 use piecework_api::{pod::phase, workload};
 use piecework_batch_api::{attempts::find_unfinished_init, history::Attempt};
 use piecework_client::{
-    path::{escape, object_path},
+    path::escape,
     untyped::{
         Failure, append_query,
         discovery::{Resource, Resources},
@@ -17,26 +17,41 @@ use piecework_client::{
 };
 use piecework_jobs::{
     limits::{MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
+    names::{Access, JobName, Kind, parse_job},
     object::requests::decode,
     results::output::LineBuffer,
-    scheduled_runs::{check_argument, resolve_to_job},
-    sweep::Sweep,
 };
 
 use super::{job_logs, select::resolve_namespace};
-use crate::{Context, limits::FIRST_POD_TIMEOUT, options::LogsOptions};
+use crate::{Context, JobQuery, Lookup, limits::FIRST_POD_TIMEOUT, options::LogsOptions};
 
 /// The annotation that selects a Pod's default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 /// The default `--tail` with a label selector, as in kubectl.
 const SELECTOR_TAIL: i64 = 10;
 
+/// Returns the query for the Job, schedule or Pod that `options` name.
+pub(crate) fn build_job_query(options: &LogsOptions) -> JobQuery {
+    let name = match &options.target {
+        Some(target) if options.job.is_set() => JobName::parse(target).ok(),
+        Some(target) => JobName::parse_as(target, &[Kind::Job, Kind::Schedule, Kind::Pod]),
+        None => options.selector.is_none().then_some(JobName::LAST),
+    };
+    let Some(name) = name else { return JobQuery::without_jobs(Access::Object) };
+    let is_exact = !name.may_be(Kind::Job) && !name.may_be(Kind::Schedule);
+    JobQuery { is_exact, ..JobQuery::new(Access::Read, &options.scope, [name]) }
+}
+
 /// Prints the selected logs.
 ///
 /// # Errors
 ///
 /// Fails if the options are invalid, the target has no Pods or a log cannot be read.
-pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Failure> {
+pub async fn logs(
+    context: &Context,
+    mut options: LogsOptions,
+    named: Option<Lookup>,
+) -> Result<(), Failure> {
     if options.tail.is_some_and(|tail| tail < -1) {
         return Err(Failure::usage("--tail must be greater than or equal to -1"));
     }
@@ -44,22 +59,26 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
         return Err(Failure::usage("the name of the Pod or Job is empty"));
     }
     let namespace = resolve_namespace(context, &options.scope).to_string();
-    if let Some(pod) = &options.recorded_pod {
-        return Box::pin(job_logs::print_recorded_pod(context, &options, pod)).await;
-    }
-    if let Some(target) = &mut options.target
-        && check_argument(target).is_ok()
-        && (options.job.is_set() || !is_pod(context, &namespace, target).await)
-    {
-        let job = resolve_to_job(&context.client, &namespace, target).await?;
-        if job != *target
-            || Sweep::find_available(&context.client.silence(), &namespace, &job).await.is_ok()
-        {
-            *target = format!("job/{job}");
+    match named {
+        Some(Lookup { result: Ok(pod), .. }) if pod.kind == Kind::Pod => {
+            if let Some(job_uid) = &pod.recorded_in {
+                let printing = job_logs::print_recorded_pod(context, &options, &pod.name, job_uid);
+                return Box::pin(printing).await;
+            }
         }
-    }
-    if Box::pin(job_logs::print(context, &mut options)).await? {
-        return Ok(());
+        // The request for the Pod fails as in kubectl.
+        Some(Lookup { result: Err(failure), reference })
+            if reference.name.may_be(Kind::Pod) && matches!(failure.code(), 403 | 404) => {}
+        Some(Lookup { result, .. }) => {
+            let job = result?.select_run(&context.client).await?;
+            if Box::pin(job_logs::print(context, &mut options, &job)).await? {
+                return Ok(());
+            }
+        }
+        None if options.job.is_set() => {
+            drop(parse_job(options.target.as_deref().unwrap_or_default())?)
+        }
+        None => {}
     }
     let resources = Resources::discover(&context.client).await?;
     let pods = select_pods(context, &resources, &options, &namespace).await?;
@@ -96,13 +115,6 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
             copy_log(context, &path, Some(LineBuffer::with_label(prefix))).await
         })
         .await
-}
-
-/// Returns whether a Pod may have this name. As in kubectl, it comes before a Job.
-async fn is_pod(context: &Context, namespace: &str, name: &str) -> bool {
-    let pod = object_path::<Pod>(namespace, name);
-    !name.contains('/')
-        && !context.client.get(&pod).await.is_err_and(|failure| matches!(failure.code(), 403 | 404))
 }
 
 /// Copies a log to stdout: in whole `lines`, or else byte for byte.

@@ -4,11 +4,10 @@ use clap::Args;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
     control,
-    scheduled_runs::{Named, check_argument, resolve},
+    names::{JobName, Kind},
 };
 
-use super::select::resolve_namespace;
-use crate::{Context, JobAccess, JobQuery, options::Scope};
+use crate::{Context, Lookup, options::Scope};
 
 /// Options for `suspend` and `resume`.
 #[derive(Debug, Clone, Args)]
@@ -22,16 +21,10 @@ Examples:
 )]
 pub struct SuspendOptions {
     /// The Jobs or CronJobs, as `NAME`, `job/NAME` or `cronjob/NAME`.
-    #[arg(required = true, value_name = "JOB", value_parser = check_argument)]
-    workloads: Vec<String>,
+    #[arg(required = true, value_name = "JOB", value_parser = JobName::parse)]
+    pub(crate) workloads: Vec<JobName>,
     #[command(flatten)]
-    scope: Scope,
-}
-
-impl SuspendOptions {
-    pub(crate) fn build_job_query(&self) -> JobQuery {
-        JobQuery::new(JobAccess::Control, &self.scope, &self.workloads)
-    }
+    pub(crate) scope: Scope,
 }
 
 /// Suspends or resumes each workload.
@@ -41,31 +34,23 @@ impl SuspendOptions {
 /// Finished Jobs and failed requests are returned together at the end.
 pub async fn set_suspended(
     context: &Context,
-    options: SuspendOptions,
+    workloads: Vec<Lookup>,
     suspend: bool,
 ) -> Result<(), Failure> {
-    let namespace = resolve_namespace(context, &options.scope);
     let mut failures = Vec::new();
-    for workload in &options.workloads {
-        failures.extend(update(context, namespace, workload, suspend).await.err());
+    for workload in workloads {
+        failures.extend(update(context, workload, suspend).await.err());
     }
     Failure::combine(failures)
 }
 
-async fn update(
-    context: &Context,
-    namespace: &str,
-    workload: &str,
-    suspend: bool,
-) -> Result<(), Failure> {
-    let result = match &resolve(&context.client, namespace, workload).await? {
-        Named::Job(name) => {
-            let job = control::find_job(&context.client, namespace, name).await?;
-            control::set_job_suspended(&context.client, &job, suspend).await?
-        }
-        Named::Schedule(name) => {
-            control::set_cron_job_suspended(&context.client, namespace, name, suspend).await?
-        }
+async fn update(context: &Context, workload: Lookup, suspend: bool) -> Result<(), Failure> {
+    let (client, workload) = (&context.client, workload.result?);
+    let result = if workload.kind == Kind::Schedule {
+        control::set_cron_job_suspended(client, &workload, suspend).await?
+    } else {
+        let job = control::find_job(client, workload).await?;
+        control::set_job_suspended(client, &job, suspend).await?
     };
     context.terminal.write_result(&format!("{result}\n"))
 }

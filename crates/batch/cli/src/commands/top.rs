@@ -11,8 +11,8 @@ use piecework_client::{
     untyped::{Failure, append_query},
 };
 use piecework_jobs::{
+    names::{Access, JobName},
     object::requests::list_typed,
-    scheduled_runs::{check_argument, resolve_to_job},
 };
 use piecework_manifests::json::format_pretty;
 use serde::Serialize;
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::select::resolve_namespace;
 use crate::{
-    Context, JobAccess, JobQuery,
+    Context, JobQuery, Lookup,
     options::Scope,
     output::{list::Layout, sweep_cells::SweepCells},
 };
@@ -66,7 +66,7 @@ impl TopOptions {
     pub(crate) fn build_job_query(&self) -> JobQuery {
         let (subject, name) = &self.target;
         let names = name.iter().chain(&self.name).filter(|_| *subject == Subject::Jobs);
-        JobQuery::new(JobAccess::Object, &self.scope, names)
+        JobQuery::new(Access::Object, &self.scope, names.flat_map(|name| JobName::parse(name)))
     }
 }
 
@@ -111,7 +111,7 @@ fn parse_target(text: &str) -> Result<(Subject, Option<String>), InvalidValue> {
         "job" | "jobs" | "job.batch" if name.is_none() => Ok((Subject::Jobs, None)),
         "po" | "pod" | "pods" => Ok((Subject::Pods, name)),
         "no" | "node" | "nodes" => Ok((Subject::Nodes, name)),
-        _ if check_argument(text).is_ok() => Ok((Subject::Jobs, Some(text.to_owned()))),
+        _ if JobName::parse(text).is_ok() => Ok((Subject::Jobs, Some(text.to_owned()))),
         _ => Err(InvalidValue::new("expected jobs, pods, nodes or one object, such as job/NAME")),
     }
 }
@@ -121,16 +121,21 @@ fn parse_target(text: &str) -> Result<(Subject, Option<String>), InvalidValue> {
 /// # Errors
 ///
 /// Fails if the server has no metrics API, a named object has no metrics or a request fails.
-pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> {
+pub async fn top(
+    context: &Context,
+    options: TopOptions,
+    job: Option<Lookup>,
+) -> Result<(), Failure> {
     let subject = options.target.0;
     let terminal = &context.terminal;
-    let name = match (&options.target.1, &options.name) {
-        (Some(_), Some(_)) => return Err(Failure::usage("give either TYPE/NAME or TYPE NAME")),
-        (Some(job), None) if subject == Subject::Jobs => {
-            let namespace = resolve_namespace(context, &options.scope);
-            Some(resolve_to_job(&context.client, namespace, job).await?)
+    let name = match (&options.target.1, &options.name, job) {
+        (Some(_), Some(_), _) => return Err(Failure::usage("give either TYPE/NAME or TYPE NAME")),
+        (.., Some(Lookup { result: Ok(job), .. })) => {
+            Some(job.select_run(&context.client).await?.name)
         }
-        (first, second) => first.clone().or(second.clone()),
+        // A user who may read only metrics can still select a Job's Pods.
+        (.., Some(Lookup { reference, .. })) => Some(reference.name.text().to_owned()),
+        (first, second, None) => first.clone().or(second.clone()),
     };
     let name = name.as_ref();
     let mut rows = Vec::new();

@@ -3,7 +3,7 @@
 use clap::Args;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{control::trigger::start_job, object::requests};
+use piecework_jobs::{control::trigger::start_job, names::parse_cron_job, object::requests};
 use piecework_manifests::json::format_pretty;
 
 use super::select::resolve_namespace;
@@ -19,7 +19,7 @@ Examples:
   piecework wait $(piecework trigger cronjob/nightly)")]
 pub struct TriggerOptions {
     /// The CronJob, as `NAME` or `cronjob/NAME`. It may be suspended.
-    #[arg(value_name = "CRONJOB", value_parser = requests::parse_cron_job)]
+    #[arg(value_name = "CRONJOB", value_parser = parse_cron_job)]
     name: String,
     #[command(flatten)]
     scope: Scope,

@@ -14,12 +14,11 @@ use piecework_jobs::{
         steering::{JobUpdate, update_job},
     },
     history::HistoryClient,
+    names::{JobName, Kind, Resolved},
     object::requests::get_cron_job,
-    scheduled_runs::{self, Named, check_argument},
     submit::schedule,
 };
 
-use super::select::resolve_namespace;
 use crate::{Context, options::Scope};
 
 /// Options for `update`.
@@ -35,8 +34,8 @@ Examples:
 )]
 pub struct UpdateOptions {
     /// The Job, as `NAME` or `job/NAME`, or a schedule, as `NAME` or `cronjob/NAME`.
-    #[arg(value_name = "JOB", value_parser = check_argument)]
-    pub job: String,
+    #[arg(value_name = "JOB", value_parser = JobName::parse)]
+    pub job: JobName,
     /// Items to run at once. If more are running, they finish first.
     #[arg(short = 'j', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(alias = "jobs", group = "change")]
@@ -65,34 +64,34 @@ pub struct UpdateOptions {
 /// # Errors
 ///
 /// Fails if the Job has finished or cannot honour an option, or if a request fails.
-pub async fn update(context: &Context, options: UpdateOptions) -> Result<(), Failure> {
-    let namespace = resolve_namespace(context, &options.scope);
+pub async fn update(
+    context: &Context,
+    options: UpdateOptions,
+    named: Resolved,
+) -> Result<(), Failure> {
     let UpdateOptions { parallelism, timeout, schedule: times, retries, cpus, memory, .. } =
-        options.clone();
-    let name = match scheduled_runs::resolve(&context.client, namespace, &options.job).await? {
-        Named::Schedule(name) => {
-            let cron_job = get_cron_job(&context.client, namespace, &name).await?;
-            let limits = ExecutionSpec {
-                parallelism,
-                timeout,
-                retries,
-                cpus,
-                memory,
-                ..ExecutionSpec::default()
-            };
-            schedule::update(&context.client, cron_job, times.as_deref(), limits).await?;
-            return context.terminal.write_result(&format!("cronjob/{name} updated\n"));
-        }
-        Named::Job(name) => name,
-    };
+        options;
+    if named.kind == Kind::Schedule {
+        let cron_job = get_cron_job(&context.client, &named.namespace, &named.name).await?;
+        let limits = ExecutionSpec {
+            parallelism,
+            timeout,
+            retries,
+            cpus,
+            memory,
+            ..ExecutionSpec::default()
+        };
+        schedule::update(&context.client, cron_job, times.as_deref(), limits).await?;
+        return context.terminal.write_result(&format!("{named} updated\n"));
+    }
     if times.is_some() || retries.is_some() || cpus.is_some() || memory.is_some() {
         return Err(Failure::usage(format!(
-            "cannot update job/{name}: only -j and --timeout can change while it runs; pass the \
+            "cannot update {named}: only -j and --timeout can change while it runs; pass the \
              other options to `piecework rerun`"
         )));
     }
     let history = HistoryClient::discover_on_server(&context.client).await?;
-    let job = find_job(&context.client, namespace, &name).await?;
+    let job = find_job(&context.client, named).await?;
     let changes = JobUpdate { parallelism, timeout };
     let result = update_job(&context.client, &job, history.as_ref(), changes).await?;
     context.terminal.write_result(&format!("{result}\n"))

@@ -18,18 +18,17 @@ use piecework_client::{
         ApiClient, Failure, Reporter, append_query,
         discovery::Resources,
         limits::RECONNECT_DELAY,
-        object::SelectedObject,
         watcher::{Change, follow},
     },
 };
 use piecework_explain::{JobState, text::format_title};
 use piecework_jobs::{
-    history::HistoryClient,
+    history::{HistoryClient, bucket::count_items},
+    names::{self, Access, JobName, Kind, Resolved, is_here},
     object::{requests, status::determine_outcome},
     results::collect::{collects_files, has_stored_files},
-    scheduled_runs::{check_argument, resolve_to_job},
     suggestion::{suggest, suggest_for},
-    sweep::{Sweep, confirm_successes, is_here},
+    sweep::{Sweep, confirm_successes},
     verdict::{Verdict, judge_job},
 };
 use piecework_manifests::{error::FAILED, json::format_pretty};
@@ -41,7 +40,7 @@ use super::{
     wait::parse_timeout,
 };
 use crate::{
-    Context, JobAccess, JobQuery,
+    Context, JobQuery, Lookup,
     limits::{MAX_CONCURRENT_WAITS, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT},
     options::WaitOptions,
     output::job_summary::JobSummary,
@@ -159,14 +158,26 @@ fn format_unknown(namespace: Option<&str>, name: &str, state: &str, message: &st
     )
 }
 
+/// Returns the query for the Jobs that `options` name. Those of a selector are exact objects.
+pub(crate) fn build_job_query(options: &WaitOptions) -> JobQuery {
+    let names = list_names(options).iter().flat_map(|name| JobName::parse(name));
+    let query = JobQuery::new(Access::Outcome, &options.scope, names);
+    let limit = options.timeout.as_deref().and_then(|text| parse_timeout(text).ok());
+    JobQuery {
+        is_exact: options.all || options.selector.is_some(),
+        patience: limit.map(|limit| limit.max(WAIT_LOOKUP_TIMEOUT)),
+        ..query.add_manifests(&options.scope, options.objects.as_deref())
+    }
+}
+
 /// With `-o json`, prints a record for each named Job that says why no server could be asked.
 pub fn report_unreachable(terminal: &Terminal, options: &WaitOptions, message: &str) {
     if options.output.is_none() {
         return;
     }
-    let query = JobQuery::new(JobAccess::Outcome, &options.scope, list_names(options));
-    for job in query.add_manifests(&options.scope, options.objects.as_deref()).jobs {
-        let record = format_unknown(job.namespace.as_deref(), &job.name, UNREACHABLE, message);
+    for job in build_job_query(options).jobs {
+        let record =
+            format_unknown(job.namespace.as_deref(), job.name.text(), UNREACHABLE, message);
         // The command is about to fail anyway.
         let _ = terminal.write_result(&record);
     }
@@ -178,12 +189,16 @@ pub fn report_unreachable(terminal: &Terminal, options: &WaitOptions, message: &
 ///
 /// Fails if the options are invalid, a Job's outcome cannot be determined, the timeout expires, or
 /// the results of a complete Job are not whole and current.
-pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failure> {
+pub async fn wait(
+    context: &Context,
+    options: &WaitOptions,
+    named: Vec<Lookup>,
+) -> Result<u8, Failure> {
     let limit = options.timeout.as_deref().map(parse_timeout).transpose()?;
     let start = Instant::now();
     // Look up every Job first, so that a mistyped name is reported at once.
-    let lookup_limit = limit.map_or(Duration::MAX, |limit| limit.max(WAIT_LOOKUP_TIMEOUT));
-    let jobs = timeout(lookup_limit, find_jobs(context, options))
+    let lookup_limit = build_job_query(options).patience.unwrap_or(Duration::MAX);
+    let jobs = timeout(lookup_limit, find_jobs(context, options, named))
         .await
         .unwrap_or_else(|_| Err(build_timeout_error()))
         .inspect_err(|failure| {
@@ -197,7 +212,7 @@ pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failur
         if are_all_found && let Ok(job) = &mut found {
             let left = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(start.elapsed()));
             result = timeout(left, wait_for_end(context, job)).await.unwrap_or_else(|_| {
-                Err(Failure::usage(format!("timed out waiting for job/{}", object.name)))
+                Err(Failure::usage(format!("timed out waiting for job/{}", object.1)))
             });
             if job.outcome == JobOutcome::Complete && !job.has_history {
                 result = job.confirm(context, lookup_limit).await;
@@ -211,7 +226,7 @@ pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failur
     let mut waits = pin!(waits.buffered(MAX_CONCURRENT_WAITS));
     let mut code = 0;
     let mut failures = Vec::new();
-    while let Some((SelectedObject { namespace, name, .. }, found, result)) = waits.next().await {
+    while let Some(((namespace, name), found, result)) = waits.next().await {
         failures.extend(result.err());
         let job = match found {
             Ok(job) => job,
@@ -252,7 +267,7 @@ fn build_timeout_error() -> Failure {
 }
 
 /// Returns the arguments without a leading resource type.
-pub(crate) fn list_names(options: &WaitOptions) -> &[String] {
+fn list_names(options: &WaitOptions) -> &[String] {
     let selects_many = options.all || options.selector.is_some();
     match &options.targets[..] {
         [kind, names @ ..]
@@ -265,37 +280,43 @@ pub(crate) fn list_names(options: &WaitOptions) -> &[String] {
     }
 }
 
+/// Returns each Job with its namespace and name.
 async fn find_jobs(
     context: &Context,
     options: &WaitOptions,
-) -> Result<Vec<(SelectedObject, Result<AwaitedJob, Failure>)>, Failure> {
-    let not_a_job =
-        |name: &str| Failure::usage(format!("{name:?} is not a Job; add --for CONDITION"));
-    let namespace = super::select::resolve_namespace(context, &options.scope);
-    let mut targets = vec!["jobs.batch".to_owned()];
-    for name in list_names(options) {
-        check_argument(name).map_err(|_| not_a_job(name))?;
-        targets.push(resolve_to_job(&context.client, namespace, name).await?);
+    named: Vec<Lookup>,
+) -> Result<Vec<((String, String), Result<AwaitedJob, Failure>)>, Failure> {
+    let client = &context.client;
+    if let Some(name) = list_names(options).iter().find(|name| JobName::parse(name).is_err()) {
+        return Err(Failure::usage(format!("{name:?} is not a Job; add --for CONDITION")));
     }
-    let selection = Selection {
-        targets: &targets,
-        objects: options.objects.as_deref(),
-        selector: options.selector.as_deref(),
-        all: options.all,
-        all_namespaces: options.all_namespaces,
-    };
-    let resources = Resources::discover(&context.client).await?;
-    let selected = select(context, &resources, &options.scope, selection).await?;
-    let is_named = !options.all && options.selector.is_none();
     let mut jobs = Vec::new();
-    let mut seen = BTreeSet::new();
-    // A manifest may also hold the objects that its Jobs need.
-    for object in
-        selected.into_iter().filter(|object| object.resource.full_singular() == "job.batch")
-    {
-        match find_job(context, &object, is_named).await {
-            Ok(job) if !is_named && !seen.insert(job.summarize().uid) => {}
-            found => jobs.push((object, found)),
+    if options.all || options.selector.is_some() || named.is_empty() {
+        let mut seen = BTreeSet::new();
+        for object in select_jobs(context, options).await? {
+            let job = match requests::get_job(client, &object.0, &object.1).await {
+                Ok(job) => Ok(Resolved::from_object(Kind::Job, &job.metadata)),
+                Err(_) => {
+                    names::resolve(client, &object.0, &JobName::of_job(&object.1), Access::Outcome)
+                        .await
+                }
+            };
+            match async { open_job(client, &job?, true).await }.await {
+                Ok(job) if !seen.insert(job.summarize().uid) => {}
+                found => jobs.push((object, found)),
+            }
+        }
+    } else {
+        for Lookup { reference, result } in named {
+            let namespace = reference.namespace.unwrap_or(client.default_namespace().into());
+            jobs.push(match result {
+                Ok(job) => {
+                    let job = job.select_run(client).await?;
+                    let found = open_job(client, &job, false).await;
+                    ((job.namespace, job.name), found)
+                }
+                Err(failure) => ((namespace, reference.name.text().into()), Err(failure)),
+            });
         }
     }
     if jobs.is_empty() {
@@ -304,23 +325,34 @@ async fn find_jobs(
     Ok(jobs)
 }
 
-async fn find_job(
+async fn select_jobs(
     context: &Context,
-    object: &SelectedObject,
-    is_named: bool,
+    options: &WaitOptions,
+) -> Result<Vec<(String, String)>, Failure> {
+    let targets = [&["jobs.batch".to_owned()], list_names(options)].concat();
+    let selection = Selection {
+        targets: &targets,
+        objects: options.objects.as_deref(),
+        selector: options.selector.as_deref(),
+        all: options.all,
+        all_namespaces: options.all_namespaces,
+    };
+    let resources = Resources::discover(&context.client).await?;
+    let mut selected = select(context, &resources, &options.scope, selection).await?;
+    // A manifest may also hold the objects that its Jobs need.
+    selected.retain(|object| object.resource.full_singular() == "job.batch");
+    Ok(selected.into_iter().map(|object| (object.namespace, object.name)).collect())
+}
+
+/// A rerun that `is_listed` by a selector stands for its whole sweep.
+async fn open_job(
+    client: &ApiClient,
+    job: &Resolved,
+    is_listed: bool,
 ) -> Result<AwaitedJob, Failure> {
-    let client = &context.client;
-    let mut reference = object.name.clone();
-    // The name of a listed command could mean another Job in this directory.
-    if !is_named
-        && let Ok(job) = requests::get_job(client, &object.namespace, &object.name).await
-        && is_command(&job.metadata)
-    {
-        reference = job.uid().unwrap_or_default();
-    }
-    let (sweep, failure) = Sweep::find_available(client, &object.namespace, &reference).await?;
+    let (sweep, failure) = Sweep::open_available(client, job).await?;
     let has_history = sweep.reader.history.is_some();
-    let newest = if is_named { sweep.newest } else { sweep.advance().await?.newest };
+    let newest = if is_listed { sweep.advance().await?.newest } else { sweep.newest };
     // If the history could not be read, it may have a later run. Only a run that is still active,
     // and was started in this directory, is certainly the last.
     let is_certain = newest.outcome == JobOutcome::Active && is_here(newest.directory());
@@ -376,7 +408,7 @@ async fn wait_for_update(context: &Context, awaited: &mut AwaitedJob) -> Result<
                 Change::Changed(job) => (job, JobOutcome::Active),
                 Change::Deleted(job) => (job, JobOutcome::Interrupted),
             };
-            let job: Job = requests::decode(&job)?;
+            let job = count_items(&context.client, requests::decode(&job)?).await;
             if job.metadata.uid.as_ref() != Some(&uid) {
                 break;
             }

@@ -7,7 +7,10 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::ApiClient;
 use piecework_explain::text::neutralize;
-use piecework_jobs::object::{access::find_annotation, requests::get_job};
+use piecework_jobs::{
+    history::bucket::estimate_items,
+    object::{access::find_annotation, requests::get_job},
+};
 
 const MAX_CONCURRENT_READS: usize = 16;
 
@@ -27,7 +30,7 @@ impl SweepCells {
     }
 
     async fn read(client: &ApiClient, namespace: &str, name: &str) -> Self {
-        let Ok(job) = get_job(client, namespace, name).await else {
+        let Ok(job) = get_job(client, namespace, name).await.map(estimate_items) else {
             return Self { name: name.into(), items: "-".into(), command: "-".into() };
         };
         let status = SweepStatus::from_job(&job, JobOutcome::Active);

@@ -38,6 +38,7 @@ use piecework_jobs::{
     command::gang::explain_unplaced_member,
     history::identify_record,
     limits::CLEANUP_TIMEOUT,
+    names::{Kind, Resolved},
     object::{
         access::{job_spec, job_status},
         fields::{find_program, has_terminal, is_single_command, owns, reads_stdin, uses_host},
@@ -727,8 +728,8 @@ impl JobFollower {
         let reading = async move {
             let object = &job.created.object;
             let arguments = self.client.list_scope_arguments(&object.namespace);
-            let snapshot =
-                read_job(context, &object.namespace, &object.name, &arguments).await.ok()?;
+            let resolved = Resolved::from_object(Kind::Job, &job.created.job.metadata);
+            let snapshot = read_job(context, &resolved, &arguments).await.ok()?;
             let snapshot = add_services(&self.client, snapshot, &self.service_selectors).await;
             Some(explain(&JobSnapshot { backoff_cap: self.request.backoff_cap, ..snapshot }))
         };

@@ -4,8 +4,8 @@ use clap::{Arg, Args, builder::Resettable};
 use futures::future::LocalBoxFuture;
 use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::{
+    names::{self, Access, JobName, Resolved},
     results::collect::stores_files,
-    scheduled_runs::{check_argument, require_job},
     submit::rerun::{RerunSpec, check_owner, plan},
     suggestion::suggest,
     sweep::{ItemSelection, Sweep},
@@ -20,8 +20,11 @@ use crate::{Context, job_options::CommandOptions};
 #[command(mut_args = describe_as_change)]
 pub struct RerunSelection {
     /// The Job, as NAME or job/NAME. It may have been deleted.
-    #[arg(value_parser = check_argument)]
-    pub job: String,
+    #[arg(value_parser = JobName::parse)]
+    pub job: JobName,
+    /// What `job` means, unless only the server that will run it can tell.
+    #[arg(skip)]
+    pub resolved: Option<Resolved>,
     /// Run only the items that have not succeeded in the Job or its reruns.
     #[arg(long, help_heading = "Items")]
     pub failed: bool,
@@ -63,7 +66,7 @@ pub fn prepare_rerun<'a>(
     request: &'a mut RunRequest,
 ) -> LocalBoxFuture<'a, Result<Option<Workload>, RunError>> {
     Box::pin(async move {
-        let RerunSelection { job, failed, index, filename, changes } = selection.clone();
+        let RerunSelection { job, resolved, failed, index, filename, changes } = selection.clone();
         if changes.resume {
             return Err(RunError::rejected("--resume is for `run` and `submit`; use --failed"));
         }
@@ -74,9 +77,16 @@ pub fn prepare_rerun<'a>(
         };
         let context = Context::new(client, request.output.open_terminal());
         let client = context.for_server(&request.server_flags).client;
-        let job = require_job(&client, &request.submit.namespace, &job).await?;
-        let finding =
-            async { Sweep::find(&client, &request.submit.namespace, &job).await?.advance().await };
+        let finding = async {
+            let job = match resolved {
+                Some(job) => job,
+                None => {
+                    names::resolve(&client, &request.submit.namespace, &job, Access::Outcome)
+                        .await?
+                }
+            };
+            Sweep::open(&client, &job.require_job(&client).await?).await?.advance().await
+        };
         let sweep = finding.await.map_err(|failure| {
             let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());
             let mut error = RunError::from(failure);
@@ -94,8 +104,7 @@ pub fn prepare_rerun<'a>(
         // A killed run may not have delivered the results of all items that succeeded.
         if spec.selection != ItemSelection::All && spec.changes.name.is_none() {
             let namespace = &request.submit.namespace;
-            let is_rerun = sweep.newest.job.metadata.name.as_ref() == Some(&job);
-            let name = if is_rerun { sweep.name() } else { &job };
+            let name = if job.is_uid() { job.text() } else { sweep.name() };
             let reader = suggest(&client, namespace, &["results", name]);
             let note = match stores_files(&sweep.newest.job) {
                 true => format!("to get the output and files of all items: {reader} --dir DIR"),

@@ -22,11 +22,11 @@ use clap::Parser;
 use parking_lot::Mutex;
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
 use piecework_client::{clock::SystemClock, untyped::ApiClient};
-use piecework_jobs::limits::MAX_LOG_LINE_BYTES;
+use piecework_jobs::{limits::MAX_LOG_LINE_BYTES, names};
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Store};
 use serde_json::{Value, json};
 
-use crate::{Context, Verb, terminal::Terminal};
+use crate::{Context, Lookup, Verb, terminal::Terminal};
 
 /// A writer that captures output.
 #[derive(Clone, Default)]
@@ -187,7 +187,18 @@ impl TestServer {
     pub async fn run(&self, line: &str) -> CommandOutput {
         let command =
             Command::try_parse_from(std::iter::once("piecework").chain(line.split(' '))).unwrap();
-        let code = crate::run_with_context(&self.context, command.verb, None).await;
+        let mut verb = command.verb;
+        // The command reports a bad manifest itself.
+        let _ = verb.read_manifests(&self.context.terminal);
+        let query = verb.build_job_query();
+        let mut jobs = Vec::new();
+        for reference in query.jobs.into_iter().filter(|_| !query.is_exact) {
+            let namespace = reference.namespace.as_deref().unwrap_or("default");
+            let result =
+                names::resolve(&self.client, namespace, &reference.name, query.access).await;
+            jobs.push(Lookup { reference, result });
+        }
+        let code = crate::run_with_context(&self.context, verb, jobs, None).await;
         CommandOutput { code, out: self.out.take(), err: self.err.take() }
     }
 

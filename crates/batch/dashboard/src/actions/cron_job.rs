@@ -5,7 +5,8 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_jobs::{
     control::{self, trigger::start_job},
-    object::requests::decode,
+    names::{Kind, Resolved},
+    object::requests::{decode, get_cron_job},
 };
 
 use super::{ActionResponse, perform};
@@ -31,7 +32,9 @@ pub(super) async fn set_suspended<const SUSPEND: bool>(
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
     perform(gateway, async move |client| {
-        client.report(&control::set_cron_job_suspended(client, &namespace, &name, SUSPEND).await?);
+        let schedule = get_cron_job(client, &namespace, &name).await?;
+        let schedule = Resolved::from_object(Kind::Schedule, &schedule.metadata);
+        client.report(&control::set_cron_job_suspended(client, &schedule, SUSPEND).await?);
         Ok(Vec::new())
     })
     .await

@@ -7,6 +7,7 @@ use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::JobSnapshot;
 use piecework_jobs::{
     history::HistoryClient,
+    names::{self, Access, JobName},
     results::source::{JobSource, Patience},
     sweep::{Sweep, SweepRun},
 };
@@ -70,7 +71,8 @@ pub async fn find_sweep(
     namespace: &str,
     reference: &str,
 ) -> Result<(Sweep, Option<Failure>), Failure> {
-    let (sweep, failure) = Sweep::find_available(client, namespace, reference).await?;
+    let job = names::resolve(client, namespace, &JobName::of_job(reference), Access::Read).await?;
+    let (sweep, failure) = Sweep::open_available(client, &job).await?;
     Ok((sweep.advance().await?, failure))
 }
 

@@ -8,7 +8,7 @@ use piecework_images::reference::Reference;
 use serde::{Deserialize, Serialize};
 
 use super::{cpus::Cpus, gpus::GpuRequest, sources::Source};
-use crate::{command::duration::parse_positive, history::parse_job, limits::MIN_MEMORY_BYTES};
+use crate::{command::duration::parse_positive, limits::MIN_MEMORY_BYTES, names::parse_job};
 
 /// A Job that runs one command, once or for each item.
 ///

@@ -28,28 +28,30 @@ use serde_json::json;
 
 use crate::{
     history::HistoryClient,
+    names::Resolved,
     object::{access::job_spec, requests},
     state::kueue,
     suggestion::suggest_for,
     sweep::Sweep,
 };
 
-/// Returns the newest run of the sweep that a name or UID means.
+/// Returns the newest run of a sweep, for a command that changes it.
 ///
 /// # Errors
 ///
-/// Fails if it cannot be read, or if only the history has it.
-pub async fn find_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Job, Failure> {
-    let (sweep, _) = Sweep::find_available(client, namespace, name).await?;
+/// Fails for a schedule, if the Job cannot be read, or if only the history has it.
+pub async fn find_job(client: &ApiClient, job: Resolved) -> Result<Job, Failure> {
+    let job = job.require_job(client).await?;
+    let (sweep, _) = Sweep::open_available(client, &job).await?;
     let newest = sweep.advance().await?.newest;
     let problem = match newest.outcome {
         _ if newest.exists => return Ok(newest.job),
         JobOutcome::Active => {
-            "belongs to a `piecework run`; name it alone, on its host and without --kubeconfig"
+            "belongs to a `piecework run`; name it on its host, and without --kubeconfig"
         }
         _ => "is not running; `piecework rerun` runs it again",
     };
-    Err(Failure::usage(format!("job/{name} {problem}")))
+    Err(Failure::usage(format!("{job} {problem}")))
 }
 
 /// Asks the Job controller to cancel `job`, unless it has finished.
@@ -141,15 +143,18 @@ pub async fn set_job_suspended(
     Ok(describe_suspension(&format_title(job), suspend))
 }
 
-/// Suspends or resumes a CronJob.
+/// Suspends or resumes a CronJob, unless another has taken its name.
 pub async fn set_cron_job_suspended(
     client: &ApiClient,
-    namespace: &str,
-    name: &str,
+    schedule: &Resolved,
     suspend: bool,
 ) -> Result<String, Failure> {
-    let path = object_path::<CronJob>(namespace, name);
-    client.merge_patch(&path, &json!({"spec": {"suspend": suspend}})).await?;
+    let Resolved { namespace, name, uid, .. } = schedule;
+    let mut patch = json!({"spec": {"suspend": suspend}});
+    if !uid.is_empty() {
+        patch["metadata"]["uid"] = uid.as_str().into();
+    }
+    client.merge_patch(&object_path::<CronJob>(namespace, name), &patch).await?;
     Ok(describe_suspension(&format!("cronjob.batch/{name}"), suspend))
 }
 

@@ -17,8 +17,8 @@ use crate::{
     control::ensure_not_held,
     history::HistoryClient,
     limits::TRIGGER_ATTEMPTS,
+    names::schedule::format_record_selector,
     object::{fields::encode, requests},
-    scheduled_runs::format_record_selector,
 };
 
 /// Creates a Job from the CronJob `name` and returns it.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
-use piecework_api::InvalidValue;
 use piecework_batch_api::sweep::Continuation;
 use piecework_client::{
     path::object_path,
@@ -15,21 +14,6 @@ use piecework_reconcile::job::conditions::is_finished;
 use serde_json::{Value, json};
 
 use crate::suggestion::suggest_for;
-
-/// Returns the name in a `CRONJOB` argument: `NAME` or `cronjob/NAME`.
-///
-/// # Errors
-///
-/// Returns a message if the argument names another type or is malformed.
-pub fn parse_cron_job(argument: &str) -> Result<String, InvalidValue> {
-    let (kind, name) = argument.split_once('/').unwrap_or(("cronjob", argument));
-    let kind = kind.to_ascii_lowercase();
-    let is_cron_job = matches!(kind.trim_end_matches(".batch"), "cronjob" | "cronjobs" | "cj");
-    if !is_cron_job || !piecework_api::names::validate_dns_subdomain(name).is_empty() {
-        return Err(InvalidValue::new("expected NAME or cronjob/NAME"));
-    }
-    Ok(name.to_owned())
-}
 
 /// Fetches a Job.
 pub async fn get_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Job, Failure> {

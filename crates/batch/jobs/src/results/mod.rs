@@ -110,7 +110,7 @@ pub struct ResultReader {
 }
 
 impl ResultReader {
-    /// Looks up a name or UID with [`Sweep::find`].
+    /// Reads the sweep of the Job with a UID, as of that Job if it is a rerun.
     ///
     /// # Errors
     ///
@@ -118,10 +118,15 @@ impl ResultReader {
     pub async fn open(
         client: &ApiClient,
         namespace: &str,
-        reference: &str,
+        uid: &str,
         patience: Patience,
     ) -> Result<Self, Failure> {
-        let sweep = Sweep::find(client, namespace, reference).await?;
+        Self::from_sweep(Sweep::find(client, namespace, uid).await?, patience).await
+    }
+
+    /// Like [`Self::open`], for a sweep that has been read.
+    pub async fn from_sweep(sweep: Sweep, patience: Patience) -> Result<Self, Failure> {
+        let client = &sweep.reader.client;
         let (mut indexes, parts) = sweep.read_parts().await?;
         let mut rows = sweep.open_rows(&parts, patience).await?;
         let job = sweep.newest.job.clone();

@@ -35,6 +35,7 @@ use crate::{
     },
     control::ensure_not_held,
     history::{HistoryClient, content::open_retrying_store},
+    names::{self, is_here},
     object::{
         access::job_spec,
         authorship::find_other_user,
@@ -43,9 +44,7 @@ use crate::{
     results::source::{Chunk, Gap, Patience, ReadOptions, Stage},
     submit::{image::CurrentImage, request::SubmitRequest, upload::Upload},
     suggestion::suggest,
-    sweep::{
-        ItemList, Remainder, Survey, Sweep, SweepBase, SweepPart, SweepRows, SweepRun, is_here,
-    },
+    sweep::{ItemList, Remainder, Survey, Sweep, SweepBase, SweepPart, SweepRows, SweepRun},
     verdict::{context::Context, record},
 };
 
@@ -272,7 +271,7 @@ async fn find_sweep(
     let name = job.name_any();
     let rerun = suggest(client, &request.namespace, &["rerun", &name, "--failed"]);
     check_resumable(job, &name, &rerun)?;
-    let mut sweep = match Sweep::find(&client.silence(), &request.namespace, &name).await {
+    let mut sweep = match names::find_sweep(&client.silence(), &request.namespace, &name).await {
         Err(failure) if failure.is_not_found() => {
             client.inform(&format!("job/{name} has no earlier record, so all items run"));
             return Ok(None);

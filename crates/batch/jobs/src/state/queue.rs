@@ -17,7 +17,9 @@ use piecework_explain::queue::{
     PLACED_PODS, QueueBuilder, QueueView, REJECTION_EVENTS, UNFINISHED_PODS, WaitReason,
 };
 
-use crate::{limits::MAX_QUEUE_WORKLOADS, object::requests, state::kueue};
+use crate::{
+    history::bucket::estimate_items, limits::MAX_QUEUE_WORKLOADS, object::requests, state::kueue,
+};
 
 const PATH: &str = "/apis/piecework.dev/v1/queue";
 
@@ -110,7 +112,8 @@ async fn read_scope(
     let path = format!("/api/v1{scope}/events");
     let events = visit(client, &path, REJECTION_EVENTS, |event| builder.add_event(&event));
     let events = events.await;
-    visit(client, &format!("/apis/batch/v1{scope}/jobs"), "", |job| builder.add_job(&job)).await?;
+    let add_job = |job| builder.add_job(&estimate_items(job));
+    visit(client, &format!("/apis/batch/v1{scope}/jobs"), "", add_job).await?;
 
     let mut nodes = Vec::new();
     let mut namespaces = Vec::new();

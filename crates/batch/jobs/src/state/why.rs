@@ -38,6 +38,7 @@ use crate::{
     limits::{
         MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT, WHY_MAX_EXAMPLES, WHY_MAX_OBJECTS, WHY_MAX_PODS,
     },
+    names::Resolved,
     object::{access::job_spec, fields::find_inputs, requests},
     results::source::{Chunk, InputLookup, JobSource, Patience, ReadOptions, Stage},
     state::{kueue, queue::fetch_holdings},
@@ -45,7 +46,7 @@ use crate::{
     sweep::{Sweep, SweepPart},
 };
 
-/// Builds the snapshot of the sweep that a name or UID means.
+/// Builds the snapshot of the sweep of `job`.
 ///
 /// # Errors
 ///
@@ -53,10 +54,10 @@ use crate::{
 pub async fn gather(
     client: &ApiClient,
     clock: &dyn Clock,
-    namespace: &str,
-    name: &str,
+    job: &Resolved,
 ) -> Result<JobSnapshot, Failure> {
-    let (sweep, failure) = Sweep::find_available(client, namespace, name).await?;
+    let namespace = &*job.namespace;
+    let (sweep, failure) = Sweep::open_available(client, job).await?;
     let history = sweep.reader.history;
     let newest = sweep.newest;
     let record = match &history {

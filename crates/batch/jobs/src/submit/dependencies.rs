@@ -12,6 +12,7 @@ use piecework_reconcile::job::conditions::find_true;
 use serde_json::{Value, json};
 
 use crate::{
+    names::find_sweep,
     object::{access::job_status, requests},
     suggestion::suggest,
     sweep::Sweep,
@@ -54,7 +55,7 @@ async fn check_dependency(
     Dependency { name, kind }: &Dependency,
     is_temporary: bool,
 ) -> Result<Option<String>, Failure> {
-    let sweep = match Sweep::find(client, namespace, name).await {
+    let sweep = match find_sweep(client, namespace, name).await {
         Err(failure) if failure.is_not_found() => {
             return Err(Failure::usage(format!(
                 "the dependency job/{name} is neither in namespace {namespace} nor in its \

@@ -16,6 +16,7 @@ use super::{created::CreatedJob, plan::JobOrigin, preflight, request::SubmitRequ
 use crate::{
     command::{host, notice},
     limits::WEBHOOK_POLL_INTERVAL,
+    names::{self, Access, JobName},
     object::{
         access::pod_spec,
         fields::{HOSTNAME_LABEL, encode},
@@ -87,8 +88,9 @@ pub(super) async fn wait(
             reported.clone_from(&condition.reason);
             reporter.report(&neutralize(condition.message.as_deref().unwrap_or_default()));
             if reported.as_deref() == Some(FAILED_REASON) {
-                let name = format_name(&stored);
-                let failed = Box::pin(why::gather(client, &SystemClock, namespace, &name));
+                let name = JobName::of_job(&format_name(&stored));
+                let notice = names::resolve(client, namespace, &name, Access::Read).await?;
+                let failed = Box::pin(why::gather(client, &SystemClock, &notice));
                 let mut explanation = explain(&failed.await?);
                 explanation.commands.clear();
                 reporter.report(explanation.to_string().trim_end());

@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     command::{caller::Caller, host, notice::find_own, passed_variables, rerun::format_name},
-    history::HistoryClient,
+    history::{HistoryClient, bucket::save_new},
     limits::{CLEANUP_TIMEOUT, WEBHOOK_POLL_INTERVAL},
     object::{
         authorship::find_other_user,
@@ -265,6 +265,7 @@ impl<'a> Submission<'a> {
         }
         let stored = self.post_job(plan, &object, "").await?;
         let mut created = CreatedJob::new(&self.resources, stored, original_ttl)?;
+        created.job = save_new(client, created.job).await;
         created.is_on_kubernetes = self.is_on_kubernetes;
         created.history = self.history.clone();
         let base = plan.base.take().unwrap_or_default();

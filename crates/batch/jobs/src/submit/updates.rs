@@ -16,7 +16,10 @@ use piecework_client::{
 };
 
 use super::created::CreatedJob;
-use crate::object::watch::{Update, watch};
+use crate::{
+    history::bucket::watch_job,
+    object::watch::{Update, watch},
+};
 
 /// A change that concerns a Job.
 pub enum WatchUpdate {
@@ -46,7 +49,7 @@ pub fn watch_jobs(client: &ApiClient, jobs: &[CreatedJob]) -> WatchUpdates {
         let mut add = |stream: BoxStream<'static, _>| {
             updates.push(stream.map(move |update| (index, update)).boxed())
         };
-        add(watch(client, &job.object.watch_path()).map_ok(WatchUpdate::Job).boxed());
+        add(watch_job(client, &job.object.watch_path()).map_ok(WatchUpdate::Job).boxed());
         add(watch(client, &job.pods_path).map_ok(WatchUpdate::Pod).boxed());
         add(failed_creates.map_ok(WatchUpdate::FailedCreate).boxed());
         if warnings.insert(&job.object.namespace) {

@@ -28,6 +28,7 @@ use crate::{
         spec::CommandSpec,
     },
     control::ensure_not_held,
+    names::{find_sweep, is_here},
     object::{
         access::{
             find_variable, job_spec, job_spec_mut, job_status, main_container, set_annotation,
@@ -402,13 +403,13 @@ impl SweepBase {
     /// Fails if there is one, or if a request fails.
     pub async fn ensure_current(&self, client: &ApiClient, namespace: &str) -> Result<(), Failure> {
         let reference = self.newest.as_ref().map_or(&*self.name, SweepRun::uid);
-        let current = match Sweep::find(&client.silence(), namespace, reference).await {
+        let current = match find_sweep(&client.silence(), namespace, reference).await {
             Err(failure) if failure.is_not_found() => return Ok(()),
             sweep => sweep?.advance().await?.newest,
         };
         let is_current = match &self.newest {
             Some(newest) => newest.uid() == current.uid(),
-            None => !(super::is_here(current.directory()) && is_command(&current.job.metadata)),
+            None => !(is_here(current.directory()) && is_command(&current.job.metadata)),
         };
         if is_current { Ok(()) } else { Err(self.describe_conflict(client, namespace)) }
     }

@@ -1,4 +1,4 @@
-//! Finds the sweep that a name means, and the runs that hold its results (ADR 0066).
+//! A Job with its reruns, and the runs that hold its results (ADR 0066).
 
 mod confirmation;
 mod extension;
@@ -12,17 +12,14 @@ use std::collections::BTreeMap;
 
 use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::Job;
-use kube::ResourceExt;
 use piecework_batch_api::{
     history::JobRecord,
-    items::raw_bytes,
-    sweep::{Continuation, NAME_INFIX, RERUN_OF_LABEL, SweepStatus, find_original_uid},
+    sweep::{Continuation, RERUN_OF_LABEL, SweepStatus, find_original_uid},
 };
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure, append_query, watcher::list},
 };
-use piecework_explain::text::neutralize;
 
 pub(crate) use self::extension::{Remainder, Survey};
 pub use self::{
@@ -32,7 +29,7 @@ pub use self::{
     rows::{SweepJob, SweepRows},
     run::{RunReader, SweepRun, add_archived_successes, recount_successes},
 };
-use crate::{history::HistoryClient, results::source::Patience};
+use crate::{history::HistoryClient, names::Resolved, results::source::Patience};
 
 /// A Job and its reruns.
 pub struct Sweep {
@@ -44,29 +41,57 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Looks up a name or UID. That of a rerun gives the sweep as of that rerun.
-    ///
-    /// A name means the last Job that was started under it in the current directory, or else
-    /// anywhere. Another directory is reported.
+    /// Reads the sweep of a resolved Job.
     ///
     /// # Errors
     ///
-    /// Fails with a 404 if there is no such Job. Also fails if the history cannot be read, because
-    /// an older result could pass for the newest.
+    /// Fails with a 404 if the Job is gone. Also fails if the history cannot be read, because an
+    /// older result could pass for the newest.
+    pub async fn open(client: &ApiClient, job: &Resolved) -> Result<Self, Failure> {
+        let reader = RunReader::new(client, &job.namespace, HistoryClient::discover(client).await?);
+        // It holds several Jobs, which would enlarge the future of every caller.
+        Box::pin(Self::read_resolved(reader, job)).await
+    }
+
+    /// Like [`Self::open`], but falls back to the Jobs that exist, so it works with a failing
+    /// archive. It then also returns the failure of the history, which may hide a later run.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::open`] if the fallback does not help.
+    pub async fn open_available(
+        client: &ApiClient,
+        job: &Resolved,
+    ) -> Result<(Self, Option<Failure>), Failure> {
+        match Self::open(client, job).await {
+            Err(failure) if failure.code() >= 500 => {
+                let reader = RunReader::new(client, &job.namespace, None);
+                match Box::pin(Self::read_resolved(reader, job)).await {
+                    Ok(sweep) => Ok((sweep, Some(failure))),
+                    Err(_) => Err(failure),
+                }
+            }
+            sweep => Ok((sweep?, None)),
+        }
+    }
+
+    /// Reads the sweep of the Job with a UID, or of the server's last Job of exactly this name, as
+    /// the Job controller would. A rerun gives the sweep as of that rerun. What a user's name means
+    /// is decided in [`crate::names`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::open`].
     pub async fn find(
         client: &ApiClient,
         namespace: &str,
         reference: &str,
     ) -> Result<Self, Failure> {
-        let history = HistoryClient::discover(client).await?;
-        // It holds several Jobs, which would enlarge the future of every caller.
-        let reader = RunReader::new(client, namespace, history);
-        let mut sweep = Box::pin(Self::read(reader, reference)).await?;
-        sweep.reader.history.take_if(|history| !history.covers(&sweep.newest.job));
-        Ok(sweep)
+        let reader = RunReader::new(client, namespace, HistoryClient::discover(client).await?);
+        Box::pin(Self::read_object(reader, reference)).await
     }
 
-    /// Like [`Self::find`], but sees only the Jobs that exist, so it works with a failing archive.
+    /// Like [`Self::find`], but sees only the Jobs that exist.
     ///
     /// # Errors
     ///
@@ -76,51 +101,34 @@ impl Sweep {
         namespace: &str,
         reference: &str,
     ) -> Result<Self, Failure> {
-        Box::pin(Self::read(RunReader::new(client, namespace, None), reference)).await
+        Box::pin(Self::read_object(RunReader::new(client, namespace, None), reference)).await
     }
 
-    /// Like [`Self::find`], but falls back to [`Self::find_existing`]. It then also returns the
-    /// failure of the history, which may hide a later run.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Self::find`] if the fallback does not help.
-    pub async fn find_available(
-        client: &ApiClient,
-        namespace: &str,
-        reference: &str,
-    ) -> Result<(Self, Option<Failure>), Failure> {
-        match Self::find(client, namespace, reference).await {
-            Err(failure) if failure.code() >= 500 => {
-                match Self::find_existing(client, namespace, reference).await {
-                    Ok(sweep) => Ok((sweep, Some(failure))),
-                    Err(_) => Err(failure),
-                }
-            }
-            sweep => Ok((sweep?, None)),
-        }
+    async fn read_resolved(reader: RunReader, job: &Resolved) -> Result<Self, Failure> {
+        // The API cannot select a UID, so the name saves a search.
+        let named = match reader.get_existing(&job.name).await {
+            Ok(run) if run.uid() == job.uid => run,
+            Err(failure) if !matches!(failure.code(), 403 | 404) => return Err(failure),
+            _ => reader.get(&job.uid).await?,
+        };
+        let is_whole = named.continuation.name == job.name && !job.is_alone;
+        Self::read(reader, named, is_whole).await
     }
 
-    async fn read(reader: RunReader, reference: &str) -> Result<Self, Failure> {
-        // The name of the original means the whole sweep, so it needs another one for itself.
-        let original = reference.strip_suffix(&format!("{NAME_INFIX}0"));
-        let reference = original.unwrap_or(reference);
-        let mut named = match reader.get(reference).await {
-            Err(failure) if failure.is_not_found() => find_by_reruns(&reader, reference)
-                .await?
-                .ok_or_else(|| describe_missing(reference, &failure)),
-            result => result,
-        }?;
-        if named.job.name_any() == reference {
-            named = prefer_current_directory(&reader, named).await?;
-        }
+    async fn read_object(reader: RunReader, reference: &str) -> Result<Self, Failure> {
+        let named = reader.get(reference).await?;
+        let is_whole = named.continuation.number == 0;
+        Self::read(reader, named, is_whole).await
+    }
+
+    async fn read(reader: RunReader, named: SweepRun, is_whole: bool) -> Result<Self, Failure> {
         let uids = list_runs(&reader, find_original_uid(&named.job)).await?;
-        let sweep = Self { reader, newest: named, uids };
-        if sweep.newest.continuation.number == 0 && original.is_none() {
-            sweep.advance().await
-        } else {
-            Ok(sweep)
+        let mut sweep = Self { reader, newest: named, uids };
+        if is_whole {
+            sweep = sweep.advance().await?;
         }
+        sweep.reader.history.take_if(|history| !history.covers(&sweep.newest.job));
+        Ok(sweep)
     }
 
     /// Moves on to the last run, even if an earlier rerun was named.
@@ -173,62 +181,6 @@ impl Sweep {
     }
 }
 
-/// Returns whether a Job that was started in `directory` can be meant in the current one. Only
-/// commands have a directory.
-pub fn is_here(directory: Option<&str>) -> bool {
-    let here = std::env::current_dir().unwrap_or_default();
-    directory.is_none_or(|path| raw_bytes::encode(here.as_os_str().as_encoded_bytes()) == path)
-}
-
-/// Returns whether a record is that of a command from the current directory.
-pub fn was_started_here(record: &JobRecord) -> bool {
-    record.directory.is_some() && is_here(record.directory.as_deref())
-}
-
-/// Replaces the last Job of a name with the last one from the current directory, if there is one.
-async fn prefer_current_directory(reader: &RunReader, last: SweepRun) -> Result<SweepRun, Failure> {
-    let Some(directory) = last.directory().filter(|path| !is_here(Some(path))) else {
-        return Ok(last);
-    };
-    let name = last.job.name_any();
-    let directory = neutralize(directory);
-    let records = list_records(reader, &format!("metadata.name={name}")).await?;
-
-    let Some(record) = records.iter().find(|record| was_started_here(record)) else {
-        reader.client.report(&format!("job/{name} was started in {directory}"));
-        return Ok(last);
-    };
-    reader.client.report(&format!(
-        "Using the job/{name} of this directory. A later one from {directory} has the UID {}.",
-        last.uid()
-    ));
-    reader.get(&record.metadata.uid).await
-}
-
-/// Finds a sweep of the current directory whose original is gone.
-async fn find_by_reruns(reader: &RunReader, name: &str) -> Result<Option<SweepRun>, Failure> {
-    let Some(history) = &reader.history else {
-        let path = append_query(
-            &namespace_path::<Job>(&reader.namespace),
-            &[("labelSelector", RERUN_OF_LABEL)],
-        );
-        let (jobs, _) = list(&reader.client, &path).await.unwrap_or_default();
-        let reruns = jobs.into_iter().filter_map(|job| reader.add_existing(job).ok());
-        let reruns =
-            reruns.filter(|rerun| rerun.continuation.name == name && is_here(rerun.directory()));
-        return Ok(
-            reruns.max_by_key(|rerun| (rerun.job.creation_timestamp(), rerun.continuation.number))
-        );
-    };
-    let mut reruns = history.list(Some(&reader.namespace), RERUN_OF_LABEL, "");
-    while let Ok(Some(record)) = reruns.try_next().await {
-        if Continuation::from_record(&record).name == name && is_here(record.directory.as_deref()) {
-            return reader.get(&record.metadata.uid).await.map(Some);
-        }
-    }
-    Ok(None)
-}
-
 async fn list_runs(
     reader: &RunReader,
     original_uid: &str,
@@ -244,7 +196,7 @@ async fn list_runs(
         uids.insert(Continuation::from_record(&record).number, record.metadata.uid);
     }
     for manifest in existing {
-        let rerun = reader.add_existing(manifest)?;
+        let rerun = reader.add_existing(manifest).await?;
         if find_original_uid(&rerun.job) == original_uid {
             uids.insert(rerun.continuation.number, rerun.uid().to_owned());
         }
@@ -262,10 +214,4 @@ async fn list_records(reader: &RunReader, fields: &str) -> Result<Vec<JobRecord>
 /// A user may have access to only Jobs, or only their records.
 fn ignore_denial<T>(listed: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
     listed.or_else(|failure| if failure.code() == 403 { Ok(Vec::new()) } else { Err(failure) })
-}
-
-/// Rewords a 404, and keeps what the history has added about dropped records.
-fn describe_missing(reference: &str, failure: &Failure) -> Failure {
-    let missing = format!("job/{reference} was not found");
-    Failure::NotFound([vec![missing], failure.causes()].concat().join("; "))
 }

@@ -16,6 +16,7 @@ use piecework_batch_api::{
     history::{ContainerRole, JobOutcome, JobRecord},
     items::{InputChunk, Inputs, ItemIndexes, ItemRules},
     sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, find_original_uid},
+    transfer::BUCKET_ANNOTATION,
 };
 use piecework_client::{
     path::{cluster_path, escape, namespace_path, object_path},
@@ -25,7 +26,8 @@ use piecework_reconcile::{job::conditions::is_finished, ownership};
 use serde_json::{Value, json};
 
 use crate::{
-    history::{AttemptFilter, HistoryClient, identify_record},
+    history::{AttemptFilter, HistoryClient, bucket::count_items, identify_record},
+    names::JobName,
     object::{
         access::{find_annotation, job_spec, pod_spec},
         fields,
@@ -112,10 +114,20 @@ impl RunReader {
         Self { client, namespace, history, existing: Mutex::default() }
     }
 
-    pub(super) fn add_existing(&self, manifest: Value) -> Result<SweepRun, Failure> {
+    pub(super) async fn add_existing(&self, mut manifest: Value) -> Result<SweepRun, Failure> {
+        if manifest["metadata"]["annotations"].get(BUCKET_ANNOTATION).is_some() {
+            // The manifest stays untyped, so that it keeps the fields that this version does not know.
+            let mut counted = fields::encode(&count_items(&self.client, decode(&manifest)?).await)?;
+            manifest["spec"]["completions"] = counted["spec"]["completions"].take();
+            manifest["status"] = counted["status"].take();
+        }
         let run = SweepRun::decode(manifest)?;
         self.existing.lock().insert(run.uid().to_owned(), run.clone());
         Ok(run)
+    }
+
+    pub(super) async fn get_existing(&self, name: &str) -> Result<SweepRun, Failure> {
+        self.add_existing(self.client.get(&object_path::<Job>(&self.namespace, name)).await?).await
     }
 
     /// Returns the Job with this UID, or the last one of this name.
@@ -127,11 +139,10 @@ impl RunReader {
         if let Some(known) = self.existing.lock().get(reference) {
             return Ok(known.clone());
         }
-        let mut missing =
-            match self.client.get(&object_path::<Job>(&self.namespace, reference)).await {
-                Err(failure) if matches!(failure.code(), 403 | 404) => failure,
-                manifest => return self.add_existing(manifest?),
-            };
+        let mut missing = match self.get_existing(reference).await {
+            Err(failure) if matches!(failure.code(), 403 | 404) => failure,
+            run => return run,
+        };
         if let Some(history) = &self.history {
             match history.get(&self.namespace, reference).await {
                 Err(failure) if failure.code() == 403 => {}
@@ -139,12 +150,12 @@ impl RunReader {
                 record => return Box::pin(self.decode_record(history, record?)).await,
             }
         }
-        if !reference.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
+        if !JobName::of_job(reference).is_uid() {
             return Err(missing);
         }
         let (jobs, _) = list(&self.client, &namespace_path::<Job>(&self.namespace)).await?;
         let manifest = jobs.into_iter().find(|job| job["metadata"]["uid"] == reference);
-        self.add_existing(manifest.ok_or(missing)?)
+        self.add_existing(manifest.ok_or(missing)?).await
     }
 
     async fn decode_record(
@@ -154,10 +165,10 @@ impl RunReader {
     ) -> Result<SweepRun, Failure> {
         let name = record.metadata.name.clone();
         if record.deleted_at.is_none()
-            && let Ok(manifest) = self.client.get(&object_path::<Job>(&self.namespace, &name)).await
-            && manifest["metadata"]["uid"] == *record.metadata.uid
+            && let Ok(run) = self.get_existing(&name).await
+            && run.uid() == record.metadata.uid
         {
-            return self.add_existing(manifest);
+            return Ok(run);
         }
         let manifest = record.job.take().filter(Value::is_object).ok_or_else(|| {
             Failure::usage(format!("history has no manifest of job/{name}; submit it again"))

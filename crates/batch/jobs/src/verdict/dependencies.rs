@@ -22,6 +22,7 @@ use super::{
     find_changes,
 };
 use crate::{
+    names::find_sweep,
     object::access::{job_spec, job_status},
     sweep::{ItemList, Survey, Sweep, SweepRun},
 };
@@ -70,7 +71,7 @@ async fn find(
     namespace: &str,
     reference: &str,
 ) -> Result<Option<Sweep>, Failure> {
-    match Sweep::find(&client.silence(), namespace, reference).await {
+    match find_sweep(&client.silence(), namespace, reference).await {
         Err(failure) if matches!(failure.code(), 403 | 404) => Ok(None),
         sweep => sweep?.advance().await.map(Some),
     }

@@ -21,17 +21,21 @@ use piecework_client::untyped::{
 use serde_json::Value;
 
 use super::select::{Selection, select};
-use crate::{Context, options::DescribeOptions, output::align::align, target};
+use crate::{Context, Lookup, options::DescribeOptions, output::align::align, target};
 
 /// Describes the selected objects.
 ///
 /// # Errors
 ///
 /// Fails if the selection is invalid, an object is not found or a request fails.
-pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(), Failure> {
+pub async fn describe(
+    context: &Context,
+    options: DescribeOptions,
+    job: Option<Lookup>,
+) -> Result<(), Failure> {
     let resources = Resources::discover(&context.client).await?;
-    let targets =
-        target::qualify(context, &resources, &options.scope, &options.targets, false).await?;
+    let objects = target::find_objects(context, &resources, &options.targets, job, false).await?;
+    let targets = target::qualify(&options.targets, &objects);
     let selection = Selection {
         targets: &targets,
         selector: options.selector.as_deref(),

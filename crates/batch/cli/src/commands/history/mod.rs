@@ -17,8 +17,7 @@ use piecework_client::untyped::Failure;
 use piecework_explain::JobState;
 use piecework_jobs::{
     history::{AttemptFilter, HistoryClient, identify_record},
-    object::requests::get_cron_job,
-    scheduled_runs::{self, Named, check_argument},
+    names::{JobName, Kind, Resolved, schedule::format_record_selector},
     sweep::Sweep,
 };
 use piecework_manifests::{json, yaml};
@@ -51,8 +50,8 @@ const ROWS_PER_BLOCK: usize = 10_000;
 pub struct HistoryOptions {
     /// Show the runs and attempts of this Job: NAME, job/NAME or a UID. For a schedule, NAME or
     /// cronjob/NAME, list its runs.
-    #[arg(value_name = "JOB", value_parser = check_argument)]
-    pub job: Option<String>,
+    #[arg(value_name = "JOB", value_parser = JobName::parse)]
+    pub job: Option<JobName>,
     #[command(flatten)]
     pub scope: Scope,
     /// Select Jobs in all namespaces.
@@ -97,7 +96,11 @@ impl HistoryOptions {
 /// # Errors
 ///
 /// Fails if the server keeps no history, the record does not exist or a request fails.
-pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), Failure> {
+pub async fn history(
+    context: &Context,
+    options: HistoryOptions,
+    named: Option<Result<Resolved, Failure>>,
+) -> Result<(), Failure> {
     let history = HistoryClient::discover(&context.client).await?.ok_or_else(|| {
         Failure::Usage(
             "this server keeps no Job history; `piecework get jobs` lists existing Jobs".into(),
@@ -105,7 +108,7 @@ pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), F
     })?;
     let terminal = &context.terminal;
     let namespace = resolve_namespace(context, &options.scope);
-    let Some(job) = &options.job else {
+    let Some(named) = named.transpose()? else {
         let namespace = (!options.all_namespaces).then_some(namespace);
         if !options.purge {
             return list_jobs(context, &history, namespace, None, &options).await;
@@ -114,27 +117,24 @@ pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), F
         let scope = describe_scope(namespace);
         return terminal.write_line(&format!("history of finished Jobs in {scope} purged"));
     };
-    let job = &match scheduled_runs::resolve(&context.client, namespace, job).await? {
-        Named::Job(job) if options.since.is_some() => {
+    let (namespace, job) = (&*named.namespace, &named.name);
+    match named.kind {
+        Kind::Schedule if options.purge || options.manifest => {
+            return Err(Failure::usage(format!(
+                "--purge and --manifest need a Job, but {job} is a schedule; name one of its runs"
+            )));
+        }
+        Kind::Schedule => {
+            return list_jobs(context, &history, Some(namespace), Some(job), &options).await;
+        }
+        _ if options.since.is_some() => {
             return Err(Failure::usage(format!(
                 "--since selects Jobs or the runs of a schedule, but {job} is one Job; remove --since"
             )));
         }
-        Named::Job(job) => job,
-        Named::Schedule(name) if options.purge || options.manifest => {
-            return Err(Failure::usage(format!(
-                "--purge and --manifest need a Job, but {name} is a schedule; name one of its runs"
-            )));
-        }
-        Named::Schedule(name) => {
-            // A misspelled name is an error, not an empty list.
-            if scheduled_runs::find_last_run(&context.client, namespace, &name).await?.is_none() {
-                get_cron_job(&context.client, namespace, &name).await?;
-            }
-            return list_jobs(context, &history, Some(namespace), Some(&name), &options).await;
-        }
-    };
-    let sweep = Sweep::find(&context.client, namespace, job).await?;
+        _ => {}
+    }
+    let sweep = Sweep::open(&context.client, &named).await?;
     let original = identify_record(namespace, find_original_uid(&sweep.newest.job));
     let mut runs = Vec::from_iter(history.find(namespace, &original.metadata.uid).await?);
     runs.extend(history.list_reruns(&original).await?);
@@ -177,7 +177,7 @@ async fn list_jobs(
     // selects sweeps, and their rows come from an unfiltered list.
     let mut selected = None::<BTreeSet<String>>;
     if !labels.is_empty() || schedule.is_some() {
-        let fields = schedule.map(scheduled_runs::format_record_selector).unwrap_or_default();
+        let fields = schedule.map(format_record_selector).unwrap_or_default();
         let matches = history.list(namespace, labels, &fields);
         selected = Some(matches.map_ok(|run| find_sweep_uid(&run).to_owned()).try_collect().await?);
     }

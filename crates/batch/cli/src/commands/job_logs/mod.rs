@@ -14,8 +14,9 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    history::{AttemptFilter, HistoryClient, parse_job},
+    history::{AttemptFilter, HistoryClient},
     limits::ITEM_PAGE_ROWS,
+    names::Resolved,
     object::{
         access::{job_spec, job_status, pod_spec},
         fields::uses_batches,
@@ -37,10 +38,7 @@ use super::{
     logs::{select_containers, select_init_container},
     select::resolve_namespace,
 };
-use crate::{
-    Context,
-    options::{LogsOptions, RecordedPod},
-};
+use crate::{Context, options::LogsOptions};
 
 /// One use of the command for a Job.
 struct JobLogs<'a> {
@@ -56,15 +54,13 @@ struct JobLogs<'a> {
 /// # Errors
 ///
 /// Fails if the Job, index or container does not exist, or if output is missing.
-pub async fn print(context: &Context, options: &mut LogsOptions) -> Result<bool, Failure> {
-    let target = options.target.as_deref().unwrap_or_default();
-    let name = match parse_job(target) {
-        name if options.job.is_set() => name?,
-        Ok(name) if target.contains('/') => name,
-        _ => return Ok(false),
-    };
-    let namespace = resolve_namespace(context, &options.scope);
-    let (sweep, failure) = Sweep::find_available(&context.client, namespace, &name).await?;
+pub async fn print(
+    context: &Context,
+    options: &mut LogsOptions,
+    job: &Resolved,
+) -> Result<bool, Failure> {
+    let name = &job.name;
+    let (sweep, failure) = Sweep::open_available(&context.client, job).await?;
     if let Some(failure) = failure {
         // The failing history may hide a later run, whose results replace these.
         context.client.warn_once(&format!("cannot read the records of job/{name}: {failure}"));
@@ -114,12 +110,13 @@ pub async fn print(context: &Context, options: &mut LogsOptions) -> Result<bool,
 pub async fn print_recorded_pod(
     context: &Context,
     options: &LogsOptions,
-    RecordedPod { name, job_uid }: &RecordedPod,
+    name: &str,
+    job_uid: &str,
 ) -> Result<(), Failure> {
     let client = &context.client;
     let history = HistoryClient::on_server(client);
     let record = history.get(resolve_namespace(context, &options.scope), job_uid).await?;
-    let filter = AttemptFilter { pod: Some(name.clone()), ..AttemptFilter::default() };
+    let filter = AttemptFilter { pod: Some(name.into()), ..AttemptFilter::default() };
     let entries: Vec<_> = history.list_attempts(&record, &filter).try_collect().await?;
     let mut containers = Vec::from_iter(entries.iter().map(|one| one.attempt.container.clone()));
     containers.sort();

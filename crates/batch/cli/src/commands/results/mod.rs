@@ -12,19 +12,19 @@ use piecework_batch_api::items::Parameters;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::{count, neutralize};
 use piecework_jobs::{
+    names::{JobName, Resolved},
     results::{
         ResultReader,
         collect::{Downloader, stores_files},
         source::Patience,
     },
-    scheduled_runs::{check_argument, resolve_to_job},
+    sweep::Sweep,
     verdict::judge,
 };
 use piecework_logs::Stream;
 
 pub use self::table::TableFormat;
 use self::{directory::ItemFiles, printer::Printer, table::ResultTable};
-use super::select::resolve_namespace;
 use crate::{
     Context,
     options::Scope,
@@ -41,8 +41,8 @@ use crate::{
 pub struct ResultsOptions {
     /// The Job: NAME, job/NAME or a UID. Its reruns are included. A schedule means its last run
     /// [default: your last Job].
-    #[arg(value_name = "JOB", value_parser = check_argument)]
-    pub job: Option<String>,
+    #[arg(value_name = "JOB", value_parser = JobName::parse)]
+    pub job: Option<JobName>,
     #[command(flatten)]
     pub scope: Scope,
     /// Write DIR/INDEX/stdout and DIR/INDEX/stderr, and download the files of --collect to DIR.
@@ -66,13 +66,14 @@ pub struct ResultsOptions {
 ///
 /// Returns [`Failure::Incomplete`], after printing what exists, unless every item has a whole
 /// result. Also fails then if a result is stale, and earlier if the Job does not exist, or if a request or a write fails.
-pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), Failure> {
+pub async fn results(
+    context: &Context,
+    options: ResultsOptions,
+    named: Resolved,
+) -> Result<(), Failure> {
     let terminal = &context.terminal;
-    let namespace = resolve_namespace(context, &options.scope);
-    let job =
-        resolve_to_job(&context.client, namespace, options.job.as_deref().unwrap_or_default())
-            .await?;
-    let mut reader = ResultReader::open(&context.client, namespace, &job, Patience::Brief).await?;
+    let sweep = Sweep::open(&context.client, &named.select_run(&context.client).await?).await?;
+    let mut reader = ResultReader::from_sweep(sweep, Patience::Brief).await?;
     let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
     let partial = partial.transpose()?;
     let has_files = stores_files(&reader.job);

@@ -10,9 +10,9 @@ use piecework_client::untyped::Failure;
 use piecework_explain::{JobSnapshot, JobState, explain, text::neutralize};
 use piecework_jobs::{
     command::line,
-    history::{HistoryClient, parse_job},
+    history::HistoryClient,
     limits::WHY_MAX_EXAMPLES,
-    scheduled_runs::{self, Named, check_argument},
+    names::{self, Access, JobName, Kind, Resolved, schedule::find_last_run},
     state::why,
     submit::service_pods::ALL_SERVICES,
     verdict::{Verdict, judge_job},
@@ -20,8 +20,7 @@ use piecework_jobs::{
 use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};
 
-use super::select::resolve_namespace;
-use crate::{Context, JobAccess, JobQuery, options::Scope, output::job_summary::JobSummary};
+use crate::{Context, options::Scope, output::job_summary::JobSummary};
 
 /// Options for `why`.
 #[derive(Debug, Clone, Args)]
@@ -33,8 +32,8 @@ use crate::{Context, JobAccess, JobQuery, options::Scope, output::job_summary::J
 pub struct WhyOptions {
     /// The Job, as `NAME` or `job/NAME`, which may have been deleted, or a schedule, as `NAME` or
     /// `cronjob/NAME` [default: your last Job].
-    #[arg(value_name = "JOB", value_parser = check_argument)]
-    pub(crate) workload: Option<String>,
+    #[arg(value_name = "JOB", value_parser = JobName::parse)]
+    pub(crate) workload: Option<JobName>,
     #[command(flatten)]
     pub scope: Scope,
     /// The output format.
@@ -42,30 +41,18 @@ pub struct WhyOptions {
     pub output: Option<String>,
 }
 
-impl WhyOptions {
-    pub(crate) fn names_job(&self) -> bool {
-        self.workload.iter().all(|workload| parse_job(workload).is_ok())
-    }
-
-    pub(crate) fn build_job_query(&self) -> JobQuery {
-        let access = if self.names_job() { JobAccess::Read } else { JobAccess::Object };
-        JobQuery::new(access, &self.scope, &self.workload)
-    }
-}
-
 /// Prints the explanation of a Job or CronJob.
-pub async fn why(context: &Context, options: WhyOptions) -> Result<(), Failure> {
-    let namespace = resolve_namespace(context, &options.scope);
-    let arguments = context.client.list_scope_arguments(namespace);
-    let workload = options.workload.as_deref().unwrap_or_default();
-    let named = scheduled_runs::resolve(&context.client, namespace, workload).await?;
-    let (text, object) = match &named {
-        Named::Job(name) => {
-            let snapshot = read_job(context, namespace, name, &arguments).await?;
+pub async fn why(context: &Context, options: WhyOptions, named: Resolved) -> Result<(), Failure> {
+    let arguments = context.client.list_scope_arguments(&named.namespace);
+    let (text, object) = match named.kind {
+        Kind::Schedule => {
+            render_cron_job(context, &named.namespace, &named.name, &arguments).await?
+        }
+        _ => {
+            let snapshot = read_job(context, &named, &arguments).await?;
             let explanation = judge_and_render(context, &snapshot).await;
             add_command_line(explanation, line::format_job(&snapshot.job, &arguments))
         }
-        Named::Schedule(name) => render_cron_job(context, namespace, name, &arguments).await?,
     };
     match options.output {
         Some(_) => context.terminal.write_result(&format_pretty(&object)),
@@ -87,13 +74,14 @@ pub async fn report_unsuccessful(context: &Context) -> Result<(), Failure> {
     while reported < WHY_MAX_EXAMPLES
         && let Some(record) = records.try_next().await?
     {
+        let job = Resolved::from_record(&record);
         let sweep = record.rerun_of.unwrap_or(record.metadata.uid);
         let is_harmless = record.outcome == JobOutcome::Complete
             || (record.outcome == JobOutcome::Interrupted && record.totals.failed_attempts == 0);
-        if !seen.insert(sweep.clone()) || is_harmless {
+        if !seen.insert(sweep) || is_harmless {
             continue;
         }
-        let snapshot = read_job(context, &record.metadata.namespace, &sweep, &[]).await?;
+        let snapshot = read_job(context, &job, &[]).await?;
         let snapshot = why::add_services(&context.client, snapshot, &[ALL_SERVICES.into()]).await;
         let mut explanation = explain(&snapshot);
         explanation.commands.clear();
@@ -152,21 +140,31 @@ async fn render_cron_job(
     arguments: &[String],
 ) -> Result<(String, Value), Failure> {
     let gathered = why::gather_cron_job(&context.client, &*context.clock, namespace, name).await;
-    let last_run = scheduled_runs::find_last_run(&context.client, namespace, name).await;
+    let last_run = find_last_run(&context.client, namespace, name).await;
     let mut snapshot = match (gathered, &last_run) {
         (Err(failure), Ok(Some(run))) if failure.is_not_found() => {
             context.client.report(&format!(
                 "cronjob/{name} is deleted or its server is stopped. This was its last run:"
             ));
-            let snapshot = read_job(context, namespace, run, arguments).await?;
+            let snapshot = read_job(context, run, arguments).await?;
             return Ok(judge_and_render(context, &snapshot).await);
         }
         (gathered, _) => gathered?,
     };
-    snapshot.last_run = last_run.unwrap_or_default();
+    snapshot.last_run = last_run.unwrap_or_default().map(|run| run.name);
     snapshot.command_arguments = arguments.to_vec();
+    let read_run = async |name| {
+        let run = names::resolve(
+            &context.client.silence(),
+            namespace,
+            &JobName::of_job(name),
+            Access::Read,
+        )
+        .await?;
+        read_job(context, &run, arguments).await
+    };
     let job = match snapshot.select_job() {
-        Some(job) => match read_job(context, namespace, job, arguments).await {
+        Some(job) => match read_run(job).await {
             Err(failure) if failure.is_not_found() => None,
             result => Some(result?),
         },
@@ -194,7 +192,7 @@ fn add_command_line(
     (text, object)
 }
 
-/// Reads the sweep that a name or UID means. `arguments`, which come from
+/// Reads the sweep of `job`. `arguments`, which come from
 /// [`ServerFlags::to_arguments`], are appended to the suggested commands.
 ///
 /// # Errors
@@ -202,10 +200,9 @@ fn add_command_line(
 /// Fails if neither the Job nor its record can be read. Other failed requests become notes.
 pub(crate) async fn read_job(
     context: &Context,
-    namespace: &str,
-    name: &str,
+    job: &Resolved,
     arguments: &[String],
 ) -> Result<JobSnapshot, Failure> {
-    let snapshot = Box::pin(why::gather(&context.client, &*context.clock, namespace, name)).await?;
+    let snapshot = Box::pin(why::gather(&context.client, &*context.clock, job)).await?;
     Ok(JobSnapshot { command_arguments: arguments.to_vec(), ..snapshot })
 }

@@ -59,7 +59,7 @@ struct MirroredJob {
 
 /// The part of a bucket's history that this process has needed. Its methods can be cancelled.
 pub struct Mirror {
-    cluster: ApiClient,
+    pub cluster: ApiClient,
     url: String,
     bucket: Bucket,
     pub archive: Archive,

@@ -1,80 +1,84 @@
 //! The history of commands on Kubernetes, which their Pods write to a bucket (ADR 0069).
 
+mod counting;
 mod error;
 pub mod links;
 mod mirror;
 pub mod records;
 mod status;
 
-use std::{collections::HashMap, io::Read};
+use std::{io::Read, sync::Arc};
 
-use futures::{TryStreamExt, io::Cursor as ByteReader};
+use async_trait::async_trait;
+use futures::{StreamExt, TryFutureExt, TryStreamExt, io::Cursor as ByteReader, stream};
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::selector::LabelSelector;
 use piecework_batch_api::{
-    history::{Attempt, JobOutcome, JobRecord, Page},
-    items::{ItemChanges, ItemRules},
+    history::{Attempt, AttemptEntry, FailureGroup, JobOutcome, JobRecord, Page},
+    items::{ItemChanges, ItemRow, ItemRules, ItemSummary},
+    statistics::JobStatistics,
     transfer::find_bucket,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_content::{Blob, BlobStore, Bucket};
-use piecework_history::{Archive, Cursor, PageRequest, RecordQuery, Scope};
+use piecework_history::{Archive, AttemptQuery, Cursor, PageRequest, RecordQuery};
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard, OnceCell};
 
-pub use self::error::BucketError;
 use self::mirror::Mirror;
-use crate::{history::content::BUCKET_VARIABLE, object::status::determine_outcome};
+pub use self::{
+    counting::{count_items, estimate_items, save_new, watch_job},
+    error::BucketError,
+};
+use super::{
+    AttemptFilter, Frames, History, Listing, ReaderLease, Records,
+    archive::parse_fields,
+    content::{BUCKET_VARIABLE, parse_bucket_url},
+    select_page,
+};
 
 type ArchiveResult<T> = piecework_history::Result<T>;
-/// The zstd frames of an attempt's output, and their size in bytes.
-pub(crate) type Frames = (Box<dyn futures::AsyncBufRead + Send + Unpin>, u64);
 
 /// Reads the records in a bucket. It copies those that it needs into an archive in memory, so that
 /// rows, failures and statistics come from the same code as on a server.
+#[derive(Clone)]
 pub struct BucketHistory {
+    cluster: ApiClient,
     url: String,
     bucket: Bucket,
     /// The lock also keeps a reader from seeing a Job's end before its attempts.
-    mirror: Mutex<Mirror>,
+    mirror: Arc<Mutex<Mirror>>,
 }
 
 impl BucketHistory {
-    /// Sends no request. `cluster` must return Jobs as Kubernetes has them.
+    /// Sends no request.
     pub fn new(cluster: ApiClient, url: &str, bucket: Bucket) -> Self {
-        let mirror = Mutex::new(Mirror::new(cluster, url, bucket.clone()));
-        Self { url: url.into(), bucket, mirror }
+        let mirror = Arc::new(Mutex::new(Mirror::new(cluster.clone(), url, bucket.clone())));
+        Self { cluster, url: url.into(), bucket, mirror }
     }
 
-    /// Returns `s3://BUCKET/PREFIX`.
-    pub fn url(&self) -> &str {
-        &self.url
-    }
-
-    /// Makes a Job from the cluster count items instead of batches. With `may_read_records`, the
-    /// records decide the outcome of a finished one.
-    pub async fn count_items(&self, mut job: Job, may_read_records: bool) -> Job {
-        status::expand_batches(&mut job);
-        // A Job stays controllable without its bucket. Readers of results report that failure.
-        if find_bucket(&job) == Some(&self.url)
-            && may_read_records
-            && determine_outcome(&job).is_some()
-            && let Ok(decided) = self.mirror.lock().await.read_attempts(job.clone(), true).await
-        {
-            return decided;
+    /// Returns `None` unless [`BUCKET_VARIABLE`] is set, and `cluster` is not a piecework server.
+    pub(super) async fn open(cluster: &ApiClient) -> Result<Option<Self>, Failure> {
+        // The variable belongs to the process, so all its readers share one copy of the records.
+        static OPENED: OnceCell<BucketHistory> = OnceCell::const_new();
+        let variable = std::env::var(BUCKET_VARIABLE).unwrap_or_default();
+        let Some(url) = parse_bucket_url(&variable) else { return Ok(None) };
+        if cluster.is_piecework().await? {
+            return Ok(None);
         }
-        job
+        let open = || {
+            let opened = Bucket::open(url).map(|bucket| Self::new(cluster.clone(), url, bucket));
+            std::future::ready(
+                opened.map_err(|error| Failure::usage(format!("{BUCKET_VARIABLE}: {error}"))),
+            )
+        };
+        Ok(Some(Self { cluster: cluster.clone(), ..OPENED.get_or_try_init(open).await?.clone() }))
     }
 
-    /// Saves a Job that has just been created, if its records go to this bucket.
-    pub async fn save_new(&self, job: &Job) {
-        if find_bucket(job) == Some(&self.url) {
-            self.mirror.lock().await.save_and_link(job).await;
-        }
-    }
-
-    pub(super) async fn get(&self, namespace: &str, reference: &str) -> Result<JobRecord, Failure> {
-        Ok(self.update(&mut *self.mirror.lock().await, namespace, reference).await?.0)
+    /// Takes the mirror, whose requests and warnings then go through this reader's client.
+    async fn lock(&self) -> MutexGuard<'_, Mirror> {
+        let mut mirror = self.mirror.lock().await;
+        mirror.cluster = self.cluster.clone();
+        mirror
     }
 
     /// Brings a record up to date, and returns it with its Job.
@@ -90,49 +94,21 @@ impl BucketHistory {
         found.map_err(|error| self.describe(error))?.ok_or_else(missing)
     }
 
-    /// Supports the field selectors `metadata.name`, `rerunOf` and `cronJob`.
-    pub(super) async fn list(
-        &self,
-        namespace: Option<&str>,
-        labels: &str,
-        fields: &str,
-    ) -> Result<Vec<JobRecord>, Failure> {
-        let labels = LabelSelector::parse(labels).map_err(|error| Failure::usage(error.message))?;
-        let terms: HashMap<_, _> =
-            fields.split(',').filter_map(|one| one.split_once('=')).collect();
-        let [name, rerun_of, cron_job] = ["metadata.name", "rerunOf", "cronJob"]
-            .map(|field| terms.get(field).map(|value| (*value).to_owned()));
-        let mut mirror = self.mirror.lock().await;
-        let reference = name.as_deref().or(rerun_of.as_deref());
-        let listed = Box::pin(mirror.list_jobs(namespace, reference, cron_job.as_deref())).await;
-        listed.map_err(|error| self.describe(error))?;
-        let scope = Scope { namespace: namespace.map(str::to_owned), ..Scope::ALL };
-        let query = RecordQuery { name, rerun_of, cron_job, ..RecordQuery::default() };
-        let has_labels = |record: &JobRecord| {
-            let find = |key: &str| record.metadata.labels.get(key).map(String::as_str);
-            labels.requirements.iter().all(|required| required.matches(find(&required.key)))
-        };
-        let list = |page| {
-            mirror.archive.list_records(&scope, &RecordQuery { page, ..query.clone() }, has_labels)
-        };
-        collect_pages(list).map_err(|error| self.describe(error))
-    }
-
     /// Brings a record up to date, and passes the archive, the Job's UID and its rules to `read`.
-    pub(super) async fn query<T>(
+    async fn query<T>(
         &self,
         record: &JobRecord,
         read: impl FnOnce(&Archive, &str, &ItemRules) -> ArchiveResult<T>,
     ) -> Result<T, Failure> {
         let uid = &record.metadata.uid;
-        let mut mirror = self.mirror.lock().await;
+        let mut mirror = self.lock().await;
         let (record, job) = self.update(&mut mirror, &record.metadata.namespace, uid).await?;
         let rules = ItemRules::new(job, record.outcome == JobOutcome::Active);
         read(&mirror.archive, uid, &rules).map_err(|error| self.describe(error))
     }
 
     /// Like [`Self::query`], for all pages of a list.
-    pub(super) async fn query_pages<T>(
+    async fn query_pages<T>(
         &self,
         record: &JobRecord,
         list: impl Fn(&Archive, &str, PageRequest) -> ArchiveResult<Page<T>>,
@@ -140,15 +116,103 @@ impl BucketHistory {
         self.query(record, |archive, uid, _| collect_pages(|page| list(archive, uid, page))).await
     }
 
+    /// Gives the failure the code of a server's. Readers wait for an outage to end, and would take
+    /// the bucket's own 403 or 404 for an empty history.
+    fn describe(&self, error: impl Into<BucketError>) -> Failure {
+        let error = error.into();
+        let (code, reason) =
+            if error.is_transient() { (503, "ServiceUnavailable") } else { (400, "BadRequest") };
+        let message = format!(
+            "cannot read the records in {}: {error}; check {BUCKET_VARIABLE} and the AWS_* variables",
+            self.url
+        );
+        Failure::Status(json!({"code": code, "reason": reason, "message": message}))
+    }
+}
+
+#[async_trait]
+impl Records for BucketHistory {
+    async fn get(&self, namespace: &str, reference: &str) -> Result<JobRecord, Failure> {
+        Ok(self.update(&mut *self.lock().await, namespace, reference).await?.0)
+    }
+
+    fn list(&self, namespace: Option<&str>, labels: &str, fields: &str) -> Listing<JobRecord> {
+        let (history, namespace) = (self.clone(), namespace.map(str::to_owned));
+        let [labels, fields] = [labels, fields].map(str::to_owned);
+        let listing = async move {
+            let RecordQuery { name, rerun_of, cron_job, .. } = parse_fields(&fields);
+            let (namespace, reference) = (namespace.as_deref(), name.or(rerun_of));
+            let mut mirror = history.lock().await;
+            let listed = mirror.list_jobs(namespace, reference.as_deref(), cron_job.as_deref());
+            listed.await.map_err(|error| history.describe(error))?;
+            Ok(Records::list(&mirror.archive, namespace, &labels, &fields))
+        };
+        listing.try_flatten_stream().boxed()
+    }
+}
+
+#[async_trait]
+impl History for BucketHistory {
+    fn is_on_server(&self) -> bool {
+        false
+    }
+
+    fn covers(&self, job: &Job) -> bool {
+        find_bucket(job) == Some(&self.url)
+    }
+
+    fn list_attempts(&self, record: &JobRecord, filter: &AttemptFilter) -> Listing<AttemptEntry> {
+        let (history, record, filter) = (self.clone(), record.clone(), filter.clone());
+        let listing = async move {
+            let list = |archive: &Archive, uid: &str, page| {
+                archive.list_attempts(uid, &build_query(&filter, page))
+            };
+            Ok(stream::iter(history.query_pages(&record, list).await?).map(Ok))
+        };
+        listing.try_flatten_stream().boxed()
+    }
+
+    async fn list_newest_attempts(
+        &self,
+        record: &JobRecord,
+        filter: &AttemptFilter,
+        limit: usize,
+    ) -> Result<Page<AttemptEntry>, Failure> {
+        let page = PageRequest { limit, continue_token: None };
+        let query = AttemptQuery { newest_first: true, ..build_query(filter, page) };
+        self.query(record, |archive, uid, _| archive.list_attempts(uid, &query)).await
+    }
+
+    async fn get_statistics(&self, record: &JobRecord) -> Result<JobStatistics, Failure> {
+        self.query(record, |archive, uid, _| archive.get_statistics(uid)).await
+    }
+
+    async fn list_items(
+        &self,
+        record: &JobRecord,
+        indexes: &[u32],
+    ) -> Result<Vec<ItemRow>, Failure> {
+        let indexes = select_page(indexes);
+        self.query(record, |archive, uid, rules| archive.list_items(uid, rules, &indexes)).await
+    }
+
+    async fn summarize_items(
+        &self,
+        record: &JobRecord,
+        has_files: bool,
+    ) -> Result<ItemSummary, Failure> {
+        self.query(record, |archive, uid, _| archive.summarize_items(uid, has_files)).await
+    }
+
     /// A bucket has no watch, so `wait` pauses before the records are read.
-    pub(super) async fn watch_items(
+    async fn watch_items(
         &self,
         record: &JobRecord,
         cursor: &str,
         wait: bool,
     ) -> Result<ItemChanges, Failure> {
         if wait {
-            let delay = self.mirror.lock().await.choose_poll_delay(&record.metadata.uid);
+            let delay = self.lock().await.choose_poll_delay(&record.metadata.uid);
             tokio::time::sleep(delay).await;
         }
         self.query(record, |archive, uid, rules| {
@@ -166,36 +230,39 @@ impl BucketHistory {
         .await
     }
 
-    pub(super) async fn open_blob(&self, attempt: &Attempt) -> Result<Frames, Failure> {
-        let digest = attempt.output_blob.as_deref().unwrap_or_default().parse();
-        let digest = digest.map_err(|error| self.describe(error))?;
-        let blob = self.bucket.get(&digest).await;
-        let Blob { size, stream } = blob.map_err(|error| self.describe(error))?;
-        Ok((Box::new(stream.into_async_read()), size))
-    }
-
-    /// Opens an output that is part of its record.
-    pub(super) async fn open_small_output(
-        &self,
-        record: &JobRecord,
-        attempt: &Attempt,
-    ) -> Result<Frames, Failure> {
+    async fn open_frames(&self, record: &JobRecord, attempt: &Attempt) -> Result<Frames, Failure> {
+        if let Some(digest) = &attempt.output_blob {
+            let blob =
+                self.bucket.get(&digest.parse().map_err(|error| self.describe(error))?).await;
+            let Blob { size, stream } = blob.map_err(|error| self.describe(error))?;
+            return Ok((Box::new(stream.into_async_read()), size));
+        }
+        // A small output is part of its record.
         let read = |archive: &Archive| {
             let mut frames = Vec::new();
-            archive.open_output(&record.metadata.uid, &attempt.id())?.1.read_to_end(&mut frames)?;
+            if attempt.output_bytes > 0 {
+                archive
+                    .open_output(&record.metadata.uid, &attempt.id())?
+                    .1
+                    .read_to_end(&mut frames)?;
+            }
             ArchiveResult::Ok(frames)
         };
-        let frames =
-            read(&self.mirror.lock().await.archive).map_err(|error| self.describe(error))?;
+        let frames = read(&self.lock().await.archive).map_err(|error| self.describe(error))?;
         Ok((Box::new(ByteReader::new(frames)), attempt.output_bytes))
     }
 
-    pub(super) async fn get_inputs(
-        &self,
-        record: &JobRecord,
-        chunk: usize,
-    ) -> Result<Value, Failure> {
-        let mut mirror = self.mirror.lock().await;
+    /// Objects in a bucket expire regardless of their readers.
+    async fn acquire_lease(&self, _: &JobRecord) -> Option<ReaderLease> {
+        None
+    }
+
+    async fn list_failures(&self, record: &JobRecord) -> Result<Vec<FailureGroup>, Failure> {
+        self.query_pages(record, |archive, uid, page| archive.list_failures(uid, &page)).await
+    }
+
+    async fn get_inputs(&self, record: &JobRecord, chunk: usize) -> Result<Value, Failure> {
+        let mut mirror = self.lock().await;
         let (_, job) =
             self.update(&mut mirror, &record.metadata.namespace, &record.metadata.uid).await?;
         let json =
@@ -205,18 +272,18 @@ impl BucketHistory {
         })
     }
 
-    /// Gives the failure the code of a server's. Readers wait for an outage to end, and would take
-    /// the bucket's own 403 or 404 for an empty history.
-    fn describe(&self, error: impl Into<BucketError>) -> Failure {
-        let error = error.into();
-        let (code, reason) =
-            if error.is_transient() { (503, "ServiceUnavailable") } else { (400, "BadRequest") };
-        let message = format!(
-            "cannot read the records in {}: {error}; check {BUCKET_VARIABLE} and the AWS_* variables",
-            self.url
-        );
-        Failure::Status(json!({"code": code, "reason": reason, "message": message}))
+    async fn purge(&self, _: &JobRecord) -> Result<(), Failure> {
+        self.purge_all(None).await
     }
+
+    async fn purge_all(&self, _: Option<&str>) -> Result<(), Failure> {
+        Err(Failure::usage(format!("only a lifecycle rule removes records from {}", self.url)))
+    }
+}
+
+fn build_query(filter: &AttemptFilter, page: PageRequest) -> AttemptQuery {
+    let AttemptFilter { index, pod, failed } = filter.clone();
+    AttemptQuery { index, pod, failed_only: failed, page, ..AttemptQuery::default() }
 }
 
 fn collect_pages<T>(list: impl Fn(PageRequest) -> ArchiveResult<Page<T>>) -> ArchiveResult<Vec<T>> {

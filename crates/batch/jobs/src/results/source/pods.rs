@@ -34,10 +34,13 @@ use super::{
     pod_attempts,
     reconnect::Reconnect,
 };
-use crate::object::{
-    fields::{build_pods_path, count_retries},
-    requests::{decode, get_job},
-    watch::{Update, watch},
+use crate::{
+    history::bucket::{count_items, watch_job},
+    object::{
+        fields::{build_pods_path, count_retries},
+        requests::{decode, get_job},
+        watch::{Update, watch},
+    },
 };
 
 const UNFINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed";
@@ -211,7 +214,8 @@ impl PodSource {
         let get = || get_job(self.client(), &self.node.namespace, &name);
         let job = match self.reconnect.retry(get).await {
             Err(failure) if failure.is_not_found() => None,
-            job => Some(job?).filter(|job| job.metadata.uid == self.job.metadata.uid),
+            job => Some(count_items(self.client(), job?).await)
+                .filter(|job| job.metadata.uid == self.job.metadata.uid),
         };
         let mut state = self.state.lock();
         state.update_job(job);
@@ -285,7 +289,7 @@ impl Source for PodSource {
     fn watch_rows(self: Arc<Self>, _: bool) -> Changes {
         let selector = format!("metadata.name={}", self.job.name_any());
         let jobs = namespace_path::<Job>(&self.node.namespace);
-        let job = watch(self.client(), &append_query(&jobs, &[("fieldSelector", &selector)]));
+        let job = watch_job(self.client(), &append_query(&jobs, &[("fieldSelector", &selector)]));
         let pods = watch(self.client(), &self.pods_path);
         let events = stream::select(job.map_ok(Event::Job), pods.map_ok(Event::Pod));
         let changes = stream::try_unfold(Some((self, events)), |state| async move {

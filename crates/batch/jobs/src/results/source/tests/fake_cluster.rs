@@ -119,7 +119,14 @@ impl FakeCluster {
 
     pub async fn open(&self, patience: Patience) -> JobSource {
         let client = self.connect();
-        let history = HistoryClient::discover(&client).await.unwrap();
+        let history = match self.kind {
+            Kind::Bucket => Some(HistoryClient::new(BucketHistory::new(
+                self.connect(),
+                BUCKET_URL,
+                self.bucket.clone(),
+            ))),
+            _ => HistoryClient::discover(&client).await.unwrap(),
+        };
         let is_active = !self.world.lock().has_ended;
         JobSource::open(&client, history.as_ref(), &self.build_job(), is_active, patience)
             .await
@@ -382,13 +389,7 @@ async fn serve(
         ["apis"] => {
             let group =
                 (cluster.kind == Kind::Server).then(|| json!({"name": GROUP, "versions": []}));
-            let mut response = Json(json!({"groups": Vec::from_iter(group)})).into_response();
-            if cluster.kind == Kind::Bucket {
-                let history =
-                    BucketHistory::new(cluster.connect(), BUCKET_URL, cluster.bucket.clone());
-                response.extensions_mut().insert(Arc::new(history));
-            }
-            response
+            Json(json!({"groups": Vec::from_iter(group)})).into_response()
         }
         [.., "jobs"] => list("JobList", "batch/v1", vec![json!(cluster.build_job())]),
         [.., "jobs", _] => Json(cluster.build_job()).into_response(),
