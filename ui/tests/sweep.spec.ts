@@ -1,8 +1,11 @@
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+
 import { expect } from "@playwright/test";
 
 import { expectAccessibleLayouts } from "./support/accessibility";
 import { signIn, test } from "./support/fixtures";
-import { button, heading, link, region, row } from "./support/locators";
+import { button, explanation, heading, link, region, row } from "./support/locators";
 import { BackgroundProcess, runPiecework } from "./support/process";
 
 const FIT = `echo fitting $0 $1; v=$0; [ $0$1 != 1rbf ] || v=NaN; printf '\\173"loss": %s\\175\\n' $v`;
@@ -83,4 +86,30 @@ test("reruns a host Job unless it needs a variable that the dashboard lacks", as
   await button(page, "Rerun failed").click();
   await button(page.getByRole("dialog"), "Rerun").click();
   await expect(region(page, "Runs").getByRole("link")).toHaveText(["plain-rerun-1", "plain"]);
+});
+
+test("says that results are stale, and runs those items again", async ({
+  page,
+  installation,
+  startGateway,
+}) => {
+  await installation.startServer("--allow-host-processes");
+  const script = join(installation.project, "item.sh");
+  // The first item edits the script, once.
+  writeFileSync(script, 'grep -q ^true "$0" || { (cat "$0"; echo true) > new; mv new "$0"; }\n');
+  const submit = installation.buildArguments("submit --name mixed --host --array 0-2 -j 1");
+  await runPiecework([...submit, "--", "sh", "item.sh"], undefined, installation.project);
+  await signIn(page, startGateway("--data-dir", installation.directory), "/jobs/default/mixed");
+  await expect(explanation(page)).toContainText("is complete");
+  await expect(region(page, "Verdict")).toContainText(
+    /1 of 3 results may be stale.*item.sh has changed.*--stale rerun --data-dir/,
+  );
+  await expectAccessibleLayouts(page);
+
+  await button(page, "Rerun").click();
+  await page.getByRole("combobox", { name: "stale" }).selectOption("rerun");
+  await button(page.getByRole("dialog"), "Rerun").click();
+  await expect(region(page, "Runs")).toContainText(/mixed-rerun-1.*Complete.*mixed/);
+  await expect(region(page, "Timeline")).toContainText("1 attempt");
+  await expect(region(page, "Verdict")).toBeHidden();
 });

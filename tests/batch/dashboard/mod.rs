@@ -1,5 +1,6 @@
 //! Tests of the dashboard and of resource metrics.
 
+mod agreement;
 mod attempts;
 mod gateway;
 mod metrics;

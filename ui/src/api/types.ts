@@ -447,6 +447,19 @@ export type StateReason = {
 reason: string, message: string, };
 
 /**
+ * GET /namespaces/NAMESPACE/jobs/JOB/verdict, the `verdict` of `piecework why -o json`.
+ */
+export type Verdict = {
+/**
+ * The successes whose output is gone, as a set of indexes.
+ */
+lost: string,
+/**
+ * Those that may be stale.
+ */
+stale: string, reasons: Array<string>, commands: Array<string>, };
+
+/**
  * What a Job waits for. If its Pods have different reasons, the first one here applies.
  */
 export type WaitReason = "Gang" | "Reservation" | "Resource" | "Maintenance" | "Placement" | "Turn" | "Startup" | "Dependency" | "Quota" | "Operator" | "Suspension" | "Other";

@@ -83,6 +83,6 @@ impl Gateway {
 
     /// Returns an untyped client, whose notes are discarded.
     pub(crate) fn api(&self) -> ApiClient {
-        ApiClient::new(self.client(), Silent)
+        ApiClient::new(self.client(), Silent).with_server_arguments(self.server_flags.clone())
     }
 }

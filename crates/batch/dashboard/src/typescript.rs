@@ -49,6 +49,7 @@ fn committed_types_are_current() {
     types.visit::<views::session::Session>();
     types.visit::<views::statistics::StatisticsView>();
     types.visit::<views::usage::DailyUsage>();
+    types.visit::<views::verdict::VerdictView>();
     types.visit::<views::workload::LiveUsage>();
     let text = format!("{HEADER}{}", String::from_iter(types.0.into_values())).replace(" \n", "\n");
     if env::var_os("UPDATE_TYPES").is_some() {

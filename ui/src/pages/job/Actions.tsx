@@ -28,7 +28,8 @@ async function perform(job: JobRow, action: JobAction, body?: object) {
 
 const hasFailedItems = (job: JobRow) => job.state !== "Complete";
 
-export function Actions({ detail: { job, actions, explanation } }: { detail: JobDetail }) {
+export function Actions({ detail, isInDoubt }: { detail: JobDetail; isInDoubt: boolean }) {
+  const { job, actions, explanation } = detail;
   const explainDenial = usePermissions(job.namespace);
   const [dialog, setDialog] = useState<JobAction | undefined>(undefined);
   const close = () => setDialog(undefined);
@@ -56,7 +57,14 @@ export function Actions({ detail: { job, actions, explanation } }: { detail: Job
       {renderButton("cancel", "Cancel", "danger")}
       {renderButton("delete", "Delete", "danger")}
       {dialog === "scale" && <ScaleDialog job={job} onClose={close} />}
-      {dialog === "rerun" && <RerunDialog job={job} hint={explanation.rerun} onClose={close} />}
+      {dialog === "rerun" && (
+        <RerunDialog
+          job={job}
+          hint={explanation.rerun}
+          isPartial={hasFailedItems(job) || isInDoubt}
+          onClose={close}
+        />
+      )}
       {dialog === "suspend" && <JobActionDialog verb="Suspend" {...confirmation} />}
       {dialog === "cancel" && <JobActionDialog verb="Cancel" {...confirmation} />}
       {dialog === "delete" && <JobActionDialog verb="Delete" {...confirmation} />}
@@ -98,12 +106,20 @@ function ScaleDialog({ job, onClose }: ActionDialogProps) {
   );
 }
 
-function RerunDialog({ job, hint, onClose }: ActionDialogProps & { hint?: RerunHint }) {
-  const [failedOnly, setFailedOnly] = useState(hasFailedItems(job));
+interface RerunDialogProps extends ActionDialogProps {
+  hint?: RerunHint;
+  /** Only some items need to run again. */
+  isPartial: boolean;
+}
+
+function RerunDialog({ job, hint, isPartial, onClose }: RerunDialogProps) {
+  const [failedOnly, setFailedOnly] = useState(isPartial);
+  const [stale, setStale] = useState("");
   const [edits, setEdits] = useState<Partial<RerunHint>>({});
   const read = (field: keyof RerunHint) => edits[field] ?? hint?.[field] ?? "";
   const limits = { cpus: read("cpus"), memory: read("memory"), timeout: read("timeout") };
-  const rerun = () => perform(job, "rerun", { failedOnly, ...limits });
+  const rerun = () =>
+    perform(job, "rerun", { failedOnly, stale: failedOnly ? stale : "", ...limits });
   const renderField = (field: keyof RerunHint, label: string, example: string) => (
     <TextField
       label={label}
@@ -120,10 +136,20 @@ function RerunDialog({ job, hint, onClose }: ActionDialogProps & { hint?: RerunH
       onClose={onClose}
     >
       <p>This adds a run to the Job. Its results replace the earlier ones of the same items.</p>
-      {hasFailedItems(job) && (
+      {isPartial && (
         <label class="row">
           <input type="checkbox" checked={failedOnly} onChange={() => setFailedOnly(!failedOnly)} />
           Only the items that did not succeed
+        </label>
+      )}
+      {failedOnly && (
+        <label class="field">
+          If other results are stale
+          <select value={stale} onChange={(event) => setStale(event.currentTarget.value)}>
+            <option value="">Stop and say why</option>
+            <option value="rerun">Run those items again</option>
+            <option value="keep">Accept their results</option>
+          </select>
         </label>
       )}
       {renderField("cpus", "CPUs", "2")}

@@ -14,7 +14,7 @@ import { withQuery } from "../../router";
 import { Actions } from "./Actions";
 import { logsUrl } from "./links";
 
-export function Header({ detail }: { detail: JobDetail }) {
+export function Header({ detail, isInDoubt }: { detail: JobDetail; isInDoubt: boolean }) {
   const { job } = detail;
   const { user } = useSession();
   const { namespace, startedAt, finishedAt } = job;
@@ -38,7 +38,7 @@ export function Header({ detail }: { detail: JobDetail }) {
           <a class="button" href={logsUrl(job)}>
             Logs
           </a>
-          <Actions detail={detail} />
+          <Actions detail={detail} isInDoubt={isInDoubt} />
         </div>
       </div>
       <div class="job-overview">

@@ -10,6 +10,8 @@ import { itemUrl, logsUrl } from "./links";
 
 const MAX_INITIAL_GROUPS = 4;
 
+const DOUBT = { tone: "warning", icon: "warning" } as const;
+
 const HEADLINES: Record<JobState, string> = {
   Suspended: "This Job is suspended",
   Waiting: "This Job is waiting",
@@ -20,9 +22,16 @@ const HEADLINES: Record<JobState, string> = {
   Interrupted: "This Job was interrupted",
 };
 
-export function Why({ job, explanation }: { job: JobRow; explanation: Explanation }) {
+interface WhyProps {
+  job: JobRow;
+  explanation: Explanation;
+  /** Some results are stale or gone. */
+  isInDoubt: boolean;
+}
+
+export function Why({ job, explanation, isInDoubt }: WhyProps) {
   const { state, summary, causes, failures, nextRetry, notes, commands } = explanation;
-  const { tone, icon } = STATE_APPEARANCE[state];
+  const { tone, icon } = state === "Complete" && isInDoubt ? DOUBT : STATE_APPEARANCE[state];
   const [limit, setLimit] = useState(MAX_INITIAL_GROUPS);
   return (
     <section class={`card why tone-${tone}`} aria-label="Explanation">

@@ -3,7 +3,7 @@
 import { useLayoutEffect, useState } from "preact/hooks";
 import { jobPath } from "../../api/client";
 import { usePoll } from "../../api/poll";
-import type { JobDetail } from "../../api/types";
+import type { JobDetail, Verdict } from "../../api/types";
 import { ErrorState, Loading, Warnings } from "../../components";
 import { useTitle } from "../../router";
 import { Dependencies, Events, Manifest, Runs } from "./Details";
@@ -12,6 +12,7 @@ import { ItemGrid } from "./ItemGrid";
 import { ItemTable } from "./ItemTable";
 import { Statistics } from "./Statistics";
 import { Timeline } from "./Timeline";
+import { VerdictNotice } from "./Verdict";
 import { Why } from "./Why";
 import { Workload } from "./Workload";
 import "./job.css";
@@ -45,11 +46,14 @@ function JobView({ detail }: { detail: JobDetail }) {
   }, [usable]);
 
   const intervalMs = job.finishedAt ? FINISHED_CHART_INTERVAL_MS : ACTIVE_CHART_INTERVAL_MS;
+  const verdict = usePoll<Verdict>(`${jobPath(job.namespace, job.uid)}/verdict`, { intervalMs });
+  const isInDoubt = !!(verdict.data?.stale || verdict.data?.lost);
   return (
     <div class="stack">
-      <Header detail={detail} />
+      <Header detail={detail} isInDoubt={isInDoubt} />
       <Warnings warnings={detail.warnings} />
-      <Why job={job} explanation={detail.explanation} />
+      <VerdictNotice job={job} verdict={verdict} />
+      <Why job={job} explanation={detail.explanation} isInDoubt={isInDoubt} />
       {!job.finishedAt && <Workload detail={detail} />}
       {indexes?.all && <ItemGrid job={job} indexes={indexes} onDrawn={() => setGridDrawn(true)} />}
       <ItemTable job={job} intervalMs={intervalMs} />

@@ -46,7 +46,7 @@ export function SubmitPage() {
       const [first, ...others] = result.created;
       if (dryRun || !first) return setReply({ draft, result });
       showResult(result);
-      navigate(others.length > 0 ? "/" : jobUrl(first.namespace, first.name));
+      navigate(others.length > 0 ? "/" : jobUrl(first.namespace, first.uid));
     } catch (error) {
       setReply({ draft, error: toApiError(error) });
     }

@@ -97,7 +97,8 @@ async fn perform(
     gateway.mode.check_writable()?;
     run_on_thread(async move || {
         let output = Arc::new(Transcript::default());
-        let client = ApiClient::new(gateway.client(), output.clone());
+        let client = ApiClient::new(gateway.client(), output.clone())
+            .with_server_arguments(gateway.server_flags);
         match action(&client).await {
             Ok(jobs) => Ok(Json(ActionResult::new(&output.text(), &jobs))),
             Err(mut error) => {

@@ -5,7 +5,7 @@ use http::StatusCode;
 use piecework_client::untyped::ERROR_LABEL;
 use piecework_explain::text::count;
 use piecework_jobs::{
-    command::spec::CommandSpec,
+    command::spec::{CommandSpec, StalePolicy},
     submit::{
         request::SubmitRequest,
         rerun::{self, RerunSpec},
@@ -20,7 +20,7 @@ use super::{ActionResponse, perform};
 use crate::{
     ApiError, Gateway,
     error::{Cause, JsonBody},
-    form::parse_limits,
+    form::{parse_field, parse_limits},
     views::form_manifest::QuickJob,
 };
 
@@ -74,6 +74,9 @@ pub(super) struct RerunRequest {
     memory: String,
     #[serde(default)]
     timeout: String,
+    /// As for `--stale`, or empty.
+    #[serde(default)]
+    stale: String,
 }
 
 pub(super) async fn rerun(
@@ -82,11 +85,18 @@ pub(super) async fn rerun(
     body: JsonBody<RerunRequest>,
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
-    let RerunRequest { failed_only, cpus, memory, timeout } = body?.0;
+    let RerunRequest { failed_only, cpus, memory, timeout, stale } = body?.0;
     let execution = parse_limits(&cpus, &memory, &timeout)?;
+    let stale = parse_field("stale", &stale, |text| match text {
+        "rerun" => Ok(StalePolicy::Rerun),
+        "keep" => Ok(StalePolicy::Keep),
+        _ => Err("expected rerun or keep"),
+    })?;
     let selection = if failed_only { ItemSelection::Unsuccessful } else { ItemSelection::All };
-    let spec =
-        RerunSpec { selection, changes: CommandSpec { execution, ..CommandSpec::default() } };
+    let spec = RerunSpec {
+        selection,
+        changes: CommandSpec { execution, stale, ..CommandSpec::default() },
+    };
     let mut request = build_request(&gateway, namespace);
     perform(gateway, async move |client| {
         let sweep = Sweep::find(client, &request.namespace, &reference).await?.advance().await?;

@@ -23,6 +23,7 @@ mod runs;
 pub mod session;
 pub mod statistics;
 pub mod usage;
+pub mod verdict;
 mod warnings;
 pub mod workload;
 
@@ -49,5 +50,6 @@ pub fn routes() -> Router<Gateway> {
         .merge(session::routes())
         .merge(statistics::routes())
         .merge(usage::routes())
+        .merge(verdict::routes())
         .merge(workload::routes())
 }
