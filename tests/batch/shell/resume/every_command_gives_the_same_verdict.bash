@@ -1,7 +1,7 @@
 trap 'piecework server --stop' EXIT
 is_stale() {
     exits 2 piecework wait a -o json
-    grep '"stale": "1-2"' out
+    grep '"stale": "1,2"' out
     exits 2 piecework results a
     xargs < out | equals 'old old new'
     grep ' s.sh has changed' err

@@ -57,10 +57,11 @@ fn parse_records(text: &str) -> Value {
 async fn wait_and_why_print_the_documented_json() {
     let server = start_with_job().await;
     let uid = server.client.get(JOB).await.unwrap()["metadata"]["uid"].take();
+    let verdict = json!({"lost": "", "stale": "", "reasons": [], "commands": []});
     let waiting = json!({
         "name": "pi", "namespace": "default", "uid": uid, "state": "Waiting",
         "items": 1, "succeeded": 0, "failed": 0, "command": null, "directory": null,
-        "reason": "", "message": "",
+        "reason": "", "message": "", "verdict": verdict,
     });
     let missing = json!({
         "name": "typo", "namespace": "default", "state": "NotFound",
@@ -79,7 +80,7 @@ async fn wait_and_why_print_the_documented_json() {
         "items": 1, "succeeded": 0, "failed": 0, "command": null, "directory": null,
         "summary": "0 of 1 succeeded",
         "causes": [{"reason": "Suspended", "message": "no Pods run until the Job is resumed"}],
-        "failures": [], "notes": [], "commands": ["piecework resume pi"],
+        "failures": [], "notes": [], "commands": ["piecework resume pi"], "verdict": verdict,
     }]);
     assert_eq!(parse_records(&server.run_ok("why pi -o json").await), expected);
 }

@@ -196,12 +196,14 @@ fn pair_all(own: &ItemList, theirs: &ItemList) -> Option<HashMap<u32, u32>> {
 
 #[cfg(test)]
 mod tests {
+    use piecework_batch_api::items::Parameters;
+
     use super::*;
 
     fn list(values: &str) -> ItemList {
         let lines = Vec::from_iter(values.split_whitespace().map(str::to_owned));
         let indexes = ItemIndexes::from_count(lines.len() as u32);
-        ItemList { number: 0, indexes, parameters: Default::default(), lines }
+        ItemList { number: 0, indexes, parameters: Parameters::parse(r#"["a"]"#).unwrap(), lines }
     }
 
     fn array(indexes: &str) -> ItemList {

@@ -261,7 +261,7 @@ fn is_written(path: &Path, all: &[&Observation], is_shared: bool) -> bool {
     let was_blank = changed.iter().any(|each| each.before.size().unwrap_or(0) == 0);
     // One edit cannot be told from one write, so it takes two signs of three.
     let signs = [
-        changed.iter().all(|each| each.has_grown),
+        changed.iter().all(|each| each.has_grown || each.after == FileState::Missing),
         changed.iter().any(|each| !each.after.matches(first.after)),
         all.iter().all(|each| each.is_mentioned),
     ];
@@ -328,9 +328,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_to_which_only_some_items_append_is_their_own() {
+    fn a_file_that_only_some_items_extend_or_remove_is_their_own() {
         assert!(!is_stale("a", &["<+ 2 3", "< 2 2", "<+ 1 2"], "3"));
         assert!(!is_stale("a", &["<~ 2 2", "<~+ 1 2"], "2"));
+        assert!(!is_stale("a", &["<~ 1 -", "<~ 1 1"], "-"));
         assert!(!is_stale("a.log", &["< 2 2", "<+ 1 2"], "2"));
     }
 

@@ -30,9 +30,18 @@ fn a_row_has_the_whole_sweep_and_a_directory_only_to_tell_namesakes_apart() {
         let rows = tables::format_jobs(&records, false, false, records[0].finished_at.unwrap());
         Vec::from_iter(rows[0].iter().map(|(_, cell)| cell.as_str())).join(" ")
     };
-    assert_eq!(format_first("/home/a/src"), "fit Failed 9/10 30s 90s fit.py {C}");
-    assert_eq!(format_first("/home/b/src"), "fit Failed 9/10 30s 90s .../a/src fit.py {C}");
-    assert_eq!(format_first("/x/home/a/src"), "fit Failed 9/10 30s 90s /home/a/src fit.py {C}");
+    assert_eq!(
+        format_first("/home/a/src"),
+        "fit Failed 9/10 30s 2026-01-01T00:00:00Z 90s fit.py {C}"
+    );
+    assert_eq!(
+        format_first("/home/b/src"),
+        "fit Failed 9/10 30s 2026-01-01T00:00:00Z 90s .../a/src fit.py {C}"
+    );
+    assert_eq!(
+        format_first("/x/home/a/src"),
+        "fit Failed 9/10 30s 2026-01-01T00:00:00Z 90s /home/a/src fit.py {C}"
+    );
 }
 
 #[test]
