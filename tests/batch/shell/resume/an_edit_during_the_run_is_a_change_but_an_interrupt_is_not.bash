@@ -15,14 +15,13 @@ exits 130 wait $!
 touch go.3 go.4
 resume interrupted 4
 
-for row in 's.sh 1' 'settings 2'; do
-    read -r file count <<< "$row"
-    start edited$count $count
-    eventually "[ -e started.1 -a -e started.$count ]"
+for file in s.sh settings; do
+    start ${file%.sh} 2
+    eventually '[ -e started.1 -a -e started.2 ]'
     echo '# edited' >> $file
     touch go.1 go.2
     exits 2 wait $!
-    exits 2 resume edited$count $count
+    exits 2 resume ${file%.sh} 2
     grep "$file changed while it was in use" err
 done
 

@@ -13,3 +13,6 @@ check -j1 --each f=a.py,b.py,c.py -- ./rare.rb {}
 each --shell -- 'echo {} > best'
 each -- echo report {} > report
 check -j1 --each f=a.txt,b.txt,c.txt,d.txt -- gzip {}
+echo 'echo old' > built.sh
+echo 'echo new' > source
+check --shell -- 'cp source built.sh && sh built.sh'

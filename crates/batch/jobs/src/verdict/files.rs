@@ -11,6 +11,7 @@ use piecework_snapshot::named_files::{FileKind, FileState, Observation, Role, is
 
 use super::{changes::Changes, context::Context};
 use crate::{
+    command::spec::CommandSpec,
     object::{
         access::{main_container, pod_spec},
         fields::uses_host,
@@ -110,13 +111,17 @@ pub(crate) fn compare_records(
     let runs = survey.iter().filter_map(|(part, _)| Context::from_job(&part.run.job));
     let outputs = Vec::from_iter(runs.flat_map(|run| run.outputs));
     let kept = context.find_kept(sweep);
+    let arguments = CommandSpec::from_job(&sweep.newest.job).unwrap_or_default().command;
     for (path, sightings) in collect_sightings(survey, done).0 {
         // These change by themselves, or differ between nodes.
         let is_exempt = is_log_name(&path)
             || path.starts_with("/etc")
             || outputs.iter().any(|output| path == Path::new(output));
         let file = NamedFile::new(&path, &sightings, 0, false).filter(|_| !is_exempt);
-        let Some(file) = file else { continue };
+        // An item may build what only it runs, except for the script with which it has started.
+        let is_argument =
+            || arguments.iter().any(|it| Path::new(it).file_name() == path.file_name());
+        let Some(file) = file.filter(|file| file.is_shared || is_argument()) else { continue };
         let mut inputs = file.sightings.clone();
         inputs.retain(|each| !each.items.is_empty() && !file.is_output(&each.observation));
         let Some(last) = inputs.first().map(|last| last.observation.after) else { continue };
