@@ -52,7 +52,7 @@ pub struct OutputOptions {
     /// Print the items' output in input order, not as they finish.
     #[arg(short, long, conflicts_with = "line_buffer")]
     pub keep_order: bool,
-    /// Print lines as they are written, mixing items and their retries.
+    /// Print lines as they are written, mixing items. With --retries, only in a terminal.
     #[arg(long)]
     pub line_buffer: bool,
     /// Start each line of output with its item's input or index.

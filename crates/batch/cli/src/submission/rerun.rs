@@ -32,8 +32,8 @@ pub struct RerunSelection {
     #[arg(long, value_name = "INDEXES", conflicts_with = "failed", help_heading = "Items")]
     pub index: Option<ItemIndexes>,
 
-    /// Apply the Secrets, ConfigMaps, claims and other objects in this manifest first, skipping its
-    /// Jobs and CronJobs; may be repeated.
+    /// Apply the Secrets, ConfigMaps, claims and other objects in this manifest first, and use its
+    /// version of the Job if that was edited; may be repeated.
     #[arg(short, long, value_name = "FILE")]
     pub filename: Vec<String>,
 

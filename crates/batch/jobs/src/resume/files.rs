@@ -8,6 +8,7 @@ use std::{
 };
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
+use kube::ResourceExt;
 use piecework_batch_api::{
     files::UPLOAD_DIRECTORY_ANNOTATION,
     items::{ItemIndexes, raw_bytes},
@@ -138,6 +139,8 @@ impl<'a> LocalFiles<'a> {
             let own = part.indexes.intersection(&overflowed);
             changes.add(OVERFLOWED.into(), part.run.uid().into(), own.iter());
         }
+        let first = survey.iter().last().and_then(|(part, _)| part.run.job.creation_timestamp());
+        let started_at = first.map(|time| time.0.as_second());
         let unnamed = Naming::default();
         let mut emptied = Vec::new();
         for (path, sightings) in &files {
@@ -169,8 +172,11 @@ impl<'a> LocalFiles<'a> {
                 continue;
             }
             let now = FileState::read(path, FileState::Missing);
+            // Earlier releases have recorded fewer of the modules that a command names.
+            let is_old_module = naming.role == Role::Code
+                && path.metadata().is_ok_and(|file| Some(file.ctime()) <= started_at);
             // An empty file is a marker or a lock, such as one that an interrupted item has left.
-            if now.size() > Some(0) && !self.is_own_output(path) {
+            if now.size() > Some(0) && !is_old_module && !self.is_own_output(path) {
                 let evidence = format!("{path:?} {:?}", now.fingerprint());
                 let (unknown, unaware): (Vec<_>, _) =
                     blind.into_iter().partition(|index| overflowed.contains(*index));
