@@ -177,16 +177,6 @@ impl HistoryClient {
         let list: APIGroupList = client.get_typed("/apis").await?;
         Ok(list.groups.iter().any(|group| group.name == GROUP).then(|| Self::on_server(client)))
     }
-
-    /// Like [`Records::find`], in whichever history there is.
-    pub async fn find_anywhere(
-        client: &ApiClient,
-        namespace: &str,
-        reference: &str,
-    ) -> Result<Option<JobRecord>, Failure> {
-        let Some(history) = Self::discover(client).await? else { return Ok(None) };
-        history.find(namespace, reference).await
-    }
 }
 
 /// Returns those of `indexes` that one page of items can have.

@@ -11,6 +11,7 @@ use k8s_openapi::api::{batch::v1::CronJob, core::v1::Node};
 use parking_lot::Mutex;
 use piecework_client::{informer::decoding::decode_full, path::cluster_path, untyped::ApiClient};
 use piecework_explain::queue::UNFINISHED_PODS;
+use piecework_jobs::history::bucket::estimate_items;
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
 use super::{
@@ -49,7 +50,8 @@ impl Caches {
         namespace: Option<&str>,
     ) -> Result<Vec<Arc<JobEntry>>, ApiError> {
         let path = build_path("/apis/batch/v1", namespace, "jobs");
-        self.jobs.list(client, &path, "", |job| decode_full(job).map(JobEntry::from_job)).await
+        let summarize = |job: &str| decode_full(job).map(estimate_items).map(JobEntry::from_job);
+        self.jobs.list(client, &path, "", summarize).await
     }
 
     pub(super) async fn list_cron_jobs(
