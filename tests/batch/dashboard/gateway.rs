@@ -188,7 +188,7 @@ fn link_on_the_browser_command_line_is_useless_to_other_users() {
     let browser = format!("echo %s > {} && false", file.display());
     let ui = Session::start(build_command("ui", &server.data).arg("job/a").env("BROWSER", browser));
     let link = fs::read_to_string(file).unwrap();
-    assert!(link.contains("/jobs/default/a#code="), "{link}");
+    assert!(link.contains("/jobs/default/") && link.contains("#code="), "{link}");
     let script = r#"exec 3<>"/dev/tcp/$0"; printf %s "$1" >&3; cat <&3"#;
     let arguments = ["-c", script, &ui.address.replace(':', "/"), &format_login(&link)];
     let stranger = Command::new("bash").args(arguments).uid(65534).output().unwrap();

@@ -45,11 +45,11 @@ mkdir own && touch own/file
 ln -s "$PWD/own" ../data/claims/run-link
 # A killed run leaves its claim under subordinate IDs, and another one is still going.
 { cat job.yaml; echo '              echo written; sleep 1000'; } >endless.yaml
-piecework run endless.yaml >live &
+piecework run endless.yaml >live 2>&1 &
 live=$!
 trap 'kill $live' EXIT
 eventually 'grep written live'
-piecework run endless.yaml >killed &
+piecework run endless.yaml >killed 2>&1 &
 eventually 'grep written killed'
 kill -KILL $!
 exits 137 wait $!

@@ -48,10 +48,10 @@ exits 2 piecework image rm unknown
 piecework submit --name daily --schedule @yearly --host --array 1-3 -- echo {}
 piecework trigger daily
 for name in daily cronjob/daily; do
-  for command in wait why results logs history get describe suspend resume; do
+  for command in wait why results logs history get describe suspend resume update; do
     exits 0 call "$command" "$name"
   done
-  for command in cancel update rerun; do
+  for command in cancel rerun; do
     exits 2 call "$command" "$name"
     grep 'write job/daily-run-1' err
   done

@@ -172,7 +172,8 @@ impl Search<'_> {
         self.found.extend(own);
         if is_unscoped {
             let anywhere = allow_absence(find_last(&**history, None, user.as_deref()).await)?;
-            self.found.extend(anywhere.flatten());
+            let is_new = |one: &Candidate| one.target.namespace != self.namespace;
+            self.found.extend(anywhere.flatten().filter(is_new));
         }
         Ok(())
     }
