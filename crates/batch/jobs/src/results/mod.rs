@@ -229,9 +229,10 @@ impl ResultReader {
         item.outcome == ItemOutcome::Pending && self.running.contains(item.index)
     }
 
-    /// Returns a short digest of what an item has run, if it has.
+    /// Returns a short digest of what an item has run. One that was stopped has no record of that.
     pub fn describe_version(&mut self, item: &ItemResult) -> Option<String> {
-        Some(self.versions.describe(item.find_run()?, item.attempt()?))
+        let has_ended = matches!(item.outcome, ItemOutcome::Succeeded | ItemOutcome::Failed);
+        Some(self.versions.describe(item.find_run().filter(|_| has_ended)?, item.attempt()?))
     }
 
     /// Returns an item's input line. `None` if the Job has no inputs, or if the line cannot be
