@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::{ItemList, ItemSelection, Sweep};
 use crate::{
+    names::find_sweep,
     object::{
         access::{find_annotation, job_spec, set_annotation},
         requests::decode,
@@ -72,7 +73,7 @@ impl Server {
     }
 
     async fn find(&self) -> Sweep {
-        Sweep::find(&self.client, "default", "a").await.unwrap()
+        find_sweep(&self.client, "default", "a").await.unwrap()
     }
 
     /// Adds a rerun whose first `succeeded` completions succeed.

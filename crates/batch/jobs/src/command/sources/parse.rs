@@ -195,7 +195,7 @@ impl TsvQuotes {
         // Whatever the header shows, this is how two stray quotes join their rows.
         let has_rows =
             |cell: &Cell<'_>| cell.value.contains(&b'\t') && cell.value.iter().any(is_line_end);
-        if cells.iter().any(has_rows) {
+        if cells.iter().any(has_rows) && cells.iter().any(is_bare) {
             return Some(offset);
         }
         self.has_bare_value |= (is_header || self.is_headless) && cells.iter().any(is_bare);

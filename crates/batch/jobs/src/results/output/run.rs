@@ -136,8 +136,9 @@ fn resolve_order(
     let must_wait = !stdout_is_terminal && has_retries(job);
     let is_live =
         order == OutputOrder::Live || (is_single_command(job) && created.earlier.is_empty());
-    let has_one_result =
-        !is_command(&job.metadata) && !is_parallel(job) && pod_spec(job).containers.len() == 1;
+    let pod = pod_spec(job);
+    let containers = pod.containers.len() + pod.init_containers.as_ref().map_or(0, Vec::len);
+    let has_one_result = !is_command(&job.metadata) && !is_parallel(job) && containers == 1;
     match order {
         _ if has_one_result && is_own_file && must_wait => OutputOrder::Finished,
         _ if !is_plain_command(job) || uses_gang(job) => OutputOrder::Live,
