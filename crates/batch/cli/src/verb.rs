@@ -56,7 +56,7 @@ pub enum Verb {
     Top(WithServer<TopOptions>),
     /// Show CPU, memory and GPU hours by user and namespace.
     Usage(WithServer<UsageOptions>),
-    /// Change the parallelism or timeout of a Job while it runs.
+    /// Change the limits of a running Job or of a schedule.
     Update(WithServer<UpdateOptions>),
     /// Stop a Job's Pods or a CronJob's schedule until it is resumed.
     Suspend(WithServer<SuspendOptions>),
