@@ -102,7 +102,7 @@ test("says that results are stale, and runs those items again", async ({
   await signIn(page, startGateway("--data-dir", installation.directory), "/jobs/default/mixed");
   await expect(explanation(page)).toContainText("is complete");
   await expect(region(page, "Verdict")).toContainText(
-    /1 of 3 results may be stale.*item.sh has changed.*--stale rerun --data-dir/,
+    /1 of 3 results may be stale.*item.sh.*changed.*--stale rerun --data-dir/s,
   );
   await expectAccessibleLayouts(page);
 

@@ -180,7 +180,7 @@ fn rejects_strangers_and_other_sites() {
 
 #[host_test(Root, Program("bash"))]
 fn link_on_the_browser_command_line_is_useless_to_other_users() {
-    let (directory, server, _) = start_server();
+    let (directory, server, k) = start_server();
     let mut submit = build_command("submit", &server.data);
     assert!(submit.args(["--name=a", "--image=busybox", "--", "true"]).status().unwrap().success());
     let file = directory.path().join("link");
@@ -188,7 +188,8 @@ fn link_on_the_browser_command_line_is_useless_to_other_users() {
     let browser = format!("echo %s > {} && false", file.display());
     let ui = Session::start(build_command("ui", &server.data).arg("job/a").env("BROWSER", browser));
     let link = fs::read_to_string(file).unwrap();
-    assert!(link.contains("/jobs/default/") && link.contains("#code="), "{link}");
+    let uid = k.jsonpath(&["job/a"], "{.metadata.uid}");
+    assert!(link.contains(&format!("/jobs/default/{uid}#code=")), "{link}");
     let script = r#"exec 3<>"/dev/tcp/$0"; printf %s "$1" >&3; cat <&3"#;
     let arguments = ["-c", script, &ui.address.replace(':', "/"), &format_login(&link)];
     let stranger = Command::new("bash").args(arguments).uid(65534).output().unwrap();
@@ -231,7 +232,8 @@ fn submit_validates_everything_first() {
     k.fails(&["get", "configmap/settings"]);
 
     let result = ui.submit(&build("b", ""), 200);
-    assert_eq!(result["created"], json!([{"namespace": "default", "name": "b"}]));
+    let uid = k.jsonpath(&["job/b"], "{.metadata.uid}");
+    assert_eq!(result["created"], json!([{"namespace": "default", "name": "b", "uid": uid}]));
     k.ok(&["get", "configmap/settings", "job/b"]);
 }
 

@@ -84,7 +84,7 @@ fn shows_item_indexes_of_live_rerun_and_archived_jobs() {
     wait_for(&ui, &format!("{JOBS}/a"), json!({"indexes": indexes}));
     wait_for(&ui, "nodes", json!({"nodes": [{"ready": true, "pods": 1}], "warnings": []}));
     run(&server, "cancel", &["a"]);
-    let states = json!({"Running": null, "Stopped": "0", "Failed": "1"});
+    let states = json!({"Running": null, "Failed": "0,1"});
     wait_for(&ui, &format!("{JOBS}/a"), json!({"indexes": {"states": states}}));
     server.stop();
 }

@@ -23,12 +23,12 @@ test("a numeric axis has round ticks, and accepts equal values or none", () => {
 test("a diverged result is drawn beyond the axis of the others", () => {
   for (const lowest of [-0.2, 0.1]) {
     const axis = buildResultAxis([lowest, 0.3, 0.5, 0.9, 1e30], 6);
-    expect(axis.outliers).toBe(1);
+    expect(axis.outliers).toEqual([1e30]);
     expect(axis.locate(0.9) - axis.locate(lowest)).toBeGreaterThan(0.7);
     expect(axis.locate(1e30)).toBeGreaterThan(1);
   }
-  expect(buildResultAxis([1e-6, 1e-4, 0.01, 1, 100], 6).outliers).toBe(0);
-  expect(buildResultAxis([0.5, 0.5001, 0.9], 6).outliers).toBe(0);
+  expect(buildResultAxis([1e-6, 1e-4, 0.01, 1, 100], 6).outliers).toEqual([]);
+  expect(buildResultAxis([0.5, 0.5001, 0.9], 6).outliers).toEqual([]);
 });
 
 test("the largest and smallest numbers have finite ticks and positions", () => {

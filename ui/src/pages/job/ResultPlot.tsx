@@ -12,6 +12,7 @@ import { type Axis, buildAxis, buildResultAxis, listLevels } from "./plot-model"
 const [HEIGHT, TOP, RIGHT, BOTTOM, LEFT] = [300, 28, 28, 48, 64];
 const TICK_WIDTH = 80;
 const MAX_LABEL = 12;
+const MAX_LABELLED_OUTLIERS = 5;
 /** Series differ in shape as well as colour. The two counts have no common factor. */
 const COLOURS = ["accent", "warning", "success", "danger", "text"];
 const SHAPES = [
@@ -68,6 +69,7 @@ export function ResultPlot({ job, list, field }: ResultPlotProps) {
   function renderChart() {
     const [plotWidth, plotHeight] = [width - LEFT - RIGHT, HEIGHT - TOP - BOTTOM];
     const x = buildAxis(points.map(readX), Math.max(2, Math.floor(plotWidth / TICK_WIDTH)));
+    const outliers = new Set(y.outliers);
     const toX = (value: string | number) => LEFT + x.locate(value) * plotWidth;
     const toY = (value: string | number) => TOP + (1 - y.locate(value)) * plotHeight;
     const [xName, yName] = [nameAxis(parameters[across] ?? "item", x), nameAxis(field, y)];
@@ -99,6 +101,14 @@ export function ResultPlot({ job, list, field }: ResultPlotProps) {
             <title>{describe(point)}</title>
           </path>
         ))}
+        {points
+          .filter((point) => outliers.has(point.value))
+          .map((point) => (
+            <text key={point.index} x={toX(readX(point)) + 7} y={toY(point.value) + 4}>
+              {y.locate(point.value) > 0 ? "↑" : "↓"}
+              {outliers.size <= MAX_LABELLED_OUTLIERS && point.value.toPrecision(2)}
+            </text>
+          ))}
       </svg>
     );
   }
@@ -154,8 +164,8 @@ export function ResultPlot({ job, list, field }: ResultPlotProps) {
           Showing {formatCount(points.length)} of {pluralize(total, "item")}.
           {ranked[0] &&
             ` Highest${scope}: ${describe(ranked.at(-1)!)}. Lowest${scope}: ${describe(ranked[0])}.`}
-          {y.outliers > 0 &&
-            ` Off the scale, and drawn beyond its ends: ${pluralize(y.outliers, "result")}.`}
+          {y.outliers.length > 0 &&
+            ` Off the scale, and marked with an arrow: ${pluralize(y.outliers.length, "result")}.`}
         </span>
       </div>
     </Card>

@@ -18,12 +18,13 @@ export function VerdictNotice({ job, verdict }: { job: JobRow; verdict: Polled<V
   const { lost, stale, reasons, commands } = data;
   if (!lost && !stale) return null;
   const describe = (indexes: string, problem: string) => {
-    const count = formatCount(new IndexSet(indexes).size);
-    const list = indexes.length > MAX_INDEX_CHARACTERS ? "" : `: ${indexes}`;
+    const { size } = new IndexSet(indexes);
+    const list =
+      indexes.length > MAX_INDEX_CHARACTERS ? "" : ` (${size === 1 ? "item" : "items"} ${indexes})`;
     return (
       <p>
         <strong>
-          {count} of {pluralize(job.succeeded, "result")} {problem}
+          {formatCount(size)} of {pluralize(job.succeeded, "result")} {problem}
         </strong>
         {list}
       </p>

@@ -56,7 +56,7 @@ function isEvenlySpread(values: number[]): boolean {
 }
 
 /** Like `buildNumericAxis`, but a diverged result does not press all others into one line. */
-export function buildResultAxis(values: number[], maxTicks: number): Axis & { outliers: number } {
+export function buildResultAxis(values: number[], maxTicks: number): Axis & { outliers: number[] } {
   const isOutlier = findOutliers([...new Set(values)]);
   const inliers = values.filter((value) => !isOutlier(value));
   const axis = buildNumericAxis(inliers, maxTicks);
@@ -66,7 +66,7 @@ export function buildResultAxis(values: number[], maxTicks: number): Axis & { ou
     ...axis,
     locate: (value) =>
       isOutlier(Number(value)) ? locateOutlier(Number(value)) : axis.locate(value),
-    outliers: values.length - inliers.length,
+    outliers: values.filter(isOutlier),
   };
 }
 

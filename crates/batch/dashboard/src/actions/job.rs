@@ -9,6 +9,7 @@ use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     control::{self, request_cancellation},
     history::HistoryClient,
+    names::{self, Access, JobName},
     object::requests,
     sweep::Sweep,
 };
@@ -17,7 +18,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{ActionResponse, perform};
-use crate::{ApiError, Gateway, error::JsonBody, views::job_ref::find_sweep};
+use crate::{ApiError, Gateway, error::JsonBody};
 
 /// A namespace and a UID.
 type JobTarget = Path<(String, String)>;
@@ -97,11 +98,11 @@ async fn find_target(
     client: &ApiClient,
     Path((namespace, uid)): JobTarget,
 ) -> Result<Sweep, ApiError> {
-    let (sweep, _) = find_sweep(client, &namespace, &uid).await?;
-    match sweep.uids.values().any(|known| *known == uid) {
-        true => Ok(sweep),
-        false => Err(ApiError::not_found(format!("no Job has the UID {uid}; reload the page"))),
+    let job = names::resolve(client, &namespace, &JobName::of_job(&uid), Access::Read).await?;
+    if job.uid != uid {
+        return Err(ApiError::not_found(format!("no Job has the UID {uid}; reload the page")));
     }
+    Ok(Sweep::open_available(client, &job).await?.0.advance().await?)
 }
 
 fn require_newest(sweep: &Sweep) -> Result<&Job, ApiError> {

@@ -110,7 +110,7 @@ async fn list_attempts(
     query: Result<Query<AttemptQuery>, QueryRejection>,
 ) -> Result<Json<AttemptList>, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let job = job_ref::resolve(&gateway.api(), target, query.run).await?;
+    let job = job_ref::resolve(&gateway, target, query.run).await?;
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
     // The attempts of a Job without indexes have none, although `results` calls its item 0.
     let is_indexed = ItemIndexes::from_job(&job.run.job).is_some();

@@ -121,8 +121,8 @@ async fn get_job(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
 ) -> Result<Json<JobDetail>, ApiError> {
-    let client = gateway.api();
-    let resolved = resolve(&client, target, None).await?;
+    let resolved = resolve(&gateway, target, None).await?;
+    let client = resolved.sweep.reader.client.clone();
     let namespace = resolved.sweep.reader.namespace.clone();
     let mut warnings = resolved.warnings.clone();
     let runs = warnings.recover("the reruns", list_runs(&gateway, &resolved).await);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use piecework_batch_api::history::JobRecord;
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::untyped::Failure;
 use piecework_explain::JobSnapshot;
 use piecework_jobs::{
     history::HistoryClient,
@@ -13,7 +13,7 @@ use piecework_jobs::{
 };
 
 use super::warnings::Warnings;
-use crate::{ApiError, blocking::run_on_thread};
+use crate::{ApiError, Gateway, blocking::run_on_thread};
 
 /// One run of a sweep, with its record.
 pub struct ResolvedJob {
@@ -64,28 +64,28 @@ impl ResolvedJob {
     }
 }
 
-/// Returns the sweep that `reference` means, as of its newest run. Also returns the failure of a
-/// history that had to be left out.
-pub async fn find_sweep(
-    client: &ApiClient,
-    namespace: &str,
-    reference: &str,
-) -> Result<(Sweep, Option<Failure>), Failure> {
-    let job = names::resolve(client, namespace, &JobName::of_job(reference), Access::Read).await?;
-    let (sweep, failure) = Sweep::open_available(client, &job).await?;
-    Ok((sweep.advance().await?, failure))
-}
-
 /// Returns the newest run of the sweep that `reference` means. With `as_of`, returns the run with
 /// that UID instead, and the sweep as it was then.
 pub async fn resolve(
-    client: &ApiClient,
+    gateway: &Gateway,
     (namespace, reference): (String, String),
     as_of: Option<String>,
 ) -> Result<ResolvedJob, ApiError> {
-    let client = client.clone();
+    let name = JobName::of_job(&reference);
+    let key = name.is_uid().then(|| format!("{namespace}/{reference}"));
+    let client = gateway.api();
+    let lookup = run_on_thread(async move || {
+        Ok(names::resolve(&client, &namespace, &name, Access::Read).await?)
+    });
+    let target = match key {
+        // What a UID means never changes, and without a history only a list of all Jobs tells.
+        Some(key) => gateway.caches.throttle().read_once(key, lookup).await?,
+        None => lookup.await?.into(),
+    };
+    let client = gateway.api();
     run_on_thread(async move || {
-        let (mut sweep, failure) = find_sweep(&client, &namespace, &reference).await?;
+        let (sweep, failure) = Sweep::open_available(&client, &target).await?;
+        let mut sweep = sweep.advance().await?;
         if let Some(uid) = as_of.filter(|uid| uid != sweep.newest.uid()) {
             if !sweep.uids.values().any(|known| *known == uid) {
                 return Err(ApiError::not_found(format!("job/{} has no run {uid}", sweep.name())));

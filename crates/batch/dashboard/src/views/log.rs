@@ -59,8 +59,7 @@ async fn get_log(
     if query.attempt.is_empty() {
         return Err(ApiError::bad_request("the attempt parameter is required"));
     }
-    let client = gateway.api();
-    let job = job_ref::resolve(&client, target, query.run.clone()).await?;
+    let job = job_ref::resolve(&gateway, target, query.run.clone()).await?;
     let source = job.open_source().await?;
     let options = ReadOptions { merges_streams: true, ..ReadOptions::default() };
     let (entry, stage) = match find_finished(&source, &query).await? {
@@ -89,7 +88,8 @@ async fn get_log(
         None => 0,
     };
     let output = if follows { source.follow_output(entry.attempt, options) } else { read() };
-    let mut response = respond(&client, skip_lines(output, skipped), !follows).await?;
+    let mut response =
+        respond(&job.sweep.reader.client, skip_lines(output, skipped), !follows).await?;
     response.headers_mut().insert(SKIPPED_HEADER, skipped.into());
     Ok(response)
 }

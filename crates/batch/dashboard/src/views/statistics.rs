@@ -66,7 +66,7 @@ async fn get_statistics(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
 ) -> Result<Json<StatisticsView>, ApiError> {
-    let job = job_ref::resolve(&gateway.api(), target, None).await?;
+    let job = job_ref::resolve(&gateway, target, None).await?;
     let mut warnings = Vec::from_iter(describe_dropped(&job));
     let measured = read_statistics(&job, &mut warnings).await?.containers;
     let pod_spec = job.run.job.spec.and_then(|spec| spec.template.spec).unwrap_or_default();

@@ -34,7 +34,7 @@ async fn get_verdict(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
 ) -> Result<Json<VerdictView>, ApiError> {
-    let job = job_ref::resolve(&gateway.api(), target, None).await?;
+    let job = job_ref::resolve(&gateway, target, None).await?;
     // Even the verdict on a Job that has ended expires, because a dependency can run again.
     let key = format!("{}/{}", job.run.uid(), job.run.is_active());
     let read = async move { Ok(judge(&job.sweep).await?) };

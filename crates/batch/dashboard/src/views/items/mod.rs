@@ -84,7 +84,7 @@ async fn list_items(
     Path(target): Path<(String, String)>,
     Query(query): Query<ItemQuery>,
 ) -> Result<Json<ItemList>, ApiError> {
-    let job = job_ref::resolve(&gateway.api(), target, None).await?;
+    let job = job_ref::resolve(&gateway, target, None).await?;
     Ok(Json(select(&*find_table(&gateway, job).await?, &query)))
 }
 

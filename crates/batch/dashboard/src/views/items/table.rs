@@ -9,7 +9,9 @@ use piecework_batch_api::{
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
     history::AttemptFilter,
+    names::{Kind, Resolved},
     results::{ItemResult, ResultReader, source::Patience},
+    sweep::Sweep,
 };
 use serde::Serialize;
 
@@ -74,10 +76,9 @@ pub(super) async fn find_table(
         return Ok(known);
     }
     let read = run_on_thread(async move || {
-        let sweep = &job.sweep.reader;
-        let uid = job.run.uid();
-        let mut reader =
-            ResultReader::open(&sweep.client, &sweep.namespace, uid, Patience::None).await?;
+        let run = Resolved::from_object(Kind::Job, &job.run.job.metadata);
+        let sweep = Sweep::open(&job.sweep.reader.client, &run).await?;
+        let mut reader = ResultReader::from_sweep(sweep, Patience::None).await?;
         let table = read_table(&job, &mut reader, known.fields.resume()).await;
         reader.release().await;
         Ok(table?)
