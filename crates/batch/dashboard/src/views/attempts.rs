@@ -5,9 +5,8 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Path, Query, State, rejection::QueryRejection},
-    routing::get,
 };
 use k8s_openapi::api::core::v1::Event;
 use piecework_batch_api::{
@@ -34,14 +33,9 @@ use crate::{ApiError, Gateway};
 const DEFAULT_LIMIT: usize = 200;
 const MAX_LIMIT: usize = 1000;
 
-/// Returns the route of a Job's attempts.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/namespaces/{namespace}/jobs/{job}/attempts", get(list_attempts))
-}
-
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct AttemptQuery {
+pub(super) struct AttemptQuery {
     index: Option<u32>,
     pod: Option<String>,
     #[serde(default)]
@@ -104,7 +98,7 @@ struct ArchivedAttempts {
     has_more: bool,
 }
 
-async fn list_attempts(
+pub(super) async fn list_attempts(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
     query: Result<Query<AttemptQuery>, QueryRejection>,

@@ -3,9 +3,8 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Query, State},
-    routing::get,
 };
 use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -26,7 +25,7 @@ const NEXT_RUNS: usize = 3;
 const RECENT_JOBS: usize = 10;
 
 #[derive(Deserialize)]
-struct CronJobQuery {
+pub(super) struct CronJobQuery {
     #[serde(default)]
     namespace: String,
 }
@@ -55,12 +54,7 @@ struct CronJobRow {
     recent_jobs: Vec<JobRow>,
 }
 
-/// Returns the route of the list.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/cronjobs", get(list_cron_jobs))
-}
-
-async fn list_cron_jobs(
+pub(super) async fn list_cron_jobs(
     State(gateway): State<Gateway>,
     Query(query): Query<CronJobQuery>,
 ) -> Result<Json<CronJobList>, ApiError> {

@@ -6,11 +6,10 @@
 use std::sync::Arc;
 
 use axum::{
-    Json, Router,
+    Json,
     body::Body,
     extract::{Path, Query, State},
     response::{IntoResponse, Response},
-    routing::get,
 };
 use http::{
     StatusCode,
@@ -25,15 +24,8 @@ use crate::{ApiError, Gateway};
 
 const MAX_LISTED_FILES: usize = 1000;
 
-/// Returns the routes of an attempt's files.
-pub fn routes() -> Router<Gateway> {
-    Router::new()
-        .route("/namespaces/{namespace}/jobs/{job}/files", get(list_files))
-        .route("/namespaces/{namespace}/jobs/{job}/file", get(get_file))
-}
-
 #[derive(Deserialize)]
-struct FileQuery {
+pub(super) struct FileQuery {
     snapshot: Digest,
     #[serde(default)]
     path: String,
@@ -54,7 +46,7 @@ struct CollectedFile {
     bytes: u64,
 }
 
-async fn list_files(
+pub(super) async fn list_files(
     State(gateway): State<Gateway>,
     Path((namespace, _)): Path<(String, String)>,
     Query(query): Query<FileQuery>,
@@ -67,7 +59,7 @@ async fn list_files(
     Ok(Json(CollectedFiles { files: files.take(MAX_LISTED_FILES).collect(), total }))
 }
 
-async fn get_file(
+pub(super) async fn get_file(
     State(gateway): State<Gateway>,
     Path((namespace, _)): Path<(String, String)>,
     Query(query): Query<FileQuery>,

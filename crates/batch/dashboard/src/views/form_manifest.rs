@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use axum::{Json, Router, extract::State, routing::post};
+use axum::{Json, extract::State};
 use piecework_batch_api::items::ItemIndexes;
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
@@ -42,12 +42,7 @@ pub(crate) struct QuickJob {
     timeout: String,
 }
 
-/// Returns the route of the form.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/manifest", post(render_manifest))
-}
-
-async fn render_manifest(
+pub(super) async fn render_manifest(
     State(gateway): State<Gateway>,
     body: JsonBody<QuickJob>,
 ) -> Result<Json<String>, ApiError> {

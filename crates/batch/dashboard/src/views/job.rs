@@ -5,9 +5,8 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Path, State},
-    routing::get,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Event};
@@ -112,12 +111,7 @@ pub struct Diagnosis {
     warnings: Warnings,
 }
 
-/// Returns the route of the page.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/namespaces/{namespace}/jobs/{job}", get(get_job))
-}
-
-async fn get_job(
+pub(super) async fn get_job(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
 ) -> Result<Json<JobDetail>, ApiError> {

@@ -3,9 +3,8 @@
 use std::{borrow::Cow, cmp::Ordering, collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Query, State, rejection::QueryRejection},
-    routing::get,
 };
 use jiff::Timestamp;
 use piecework_client::clock::{Clock as _, SystemClock};
@@ -31,7 +30,7 @@ const QUEUE_WAIT: Duration = Duration::from_millis(600);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct JobQuery {
+pub(super) struct JobQuery {
     namespace: String,
     search: String,
     state: Option<JobState>,
@@ -88,12 +87,7 @@ pub(crate) struct JobList {
     warnings: Warnings,
 }
 
-/// Returns the route of the list.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/jobs", get(list_jobs))
-}
-
-async fn list_jobs(
+pub(super) async fn list_jobs(
     State(gateway): State<Gateway>,
     query: Result<Query<JobQuery>, QueryRejection>,
 ) -> Result<Json<JobList>, ApiError> {

@@ -5,11 +5,9 @@
 use std::{future::ready, io};
 
 use axum::{
-    Router,
     body::Body,
     extract::{Path, Query, State},
     response::{IntoResponse, Response},
-    routing::get,
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderValue, StatusCode, header::CONTENT_TYPE};
@@ -33,14 +31,9 @@ const SKIPPED_HEADER: &str = "x-log-skipped-lines";
 const NOT_STARTED: &str = "The container has not started yet.";
 const NEVER_STARTED: &str = "The container never started.";
 
-/// Returns the route of an attempt's log.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/namespaces/{namespace}/jobs/{job}/log", get(get_log))
-}
-
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct LogQuery {
+pub(super) struct LogQuery {
     attempt: String,
     /// The UID of the attempt's run. The default is the newest.
     run: Option<String>,
@@ -51,7 +44,7 @@ struct LogQuery {
     tail_lines: Option<usize>,
 }
 
-async fn get_log(
+pub(super) async fn get_log(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
     Query(query): Query<LogQuery>,

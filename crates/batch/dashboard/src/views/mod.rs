@@ -27,7 +27,10 @@ pub mod verdict;
 mod warnings;
 pub mod workload;
 
-use axum::Router;
+use axum::{
+    Router,
+    routing::{get, post},
+};
 
 use crate::Gateway;
 
@@ -36,20 +39,27 @@ use crate::Gateway;
 /// Path parameters must be called `{namespace}` and `{job}`, since the router rejects routes that
 /// name the same segment differently.
 pub fn routes() -> Router<Gateway> {
-    Router::new()
-        .merge(attempts::routes())
-        .merge(cron_jobs::routes())
-        .merge(files::routes())
-        .merge(form_manifest::routes())
-        .merge(items::routes())
-        .merge(job::routes())
-        .merge(jobs::routes())
-        .merge(log::routes())
-        .merge(nodes::routes())
-        .merge(queue::routes())
-        .merge(session::routes())
-        .merge(statistics::routes())
-        .merge(usage::routes())
-        .merge(verdict::routes())
-        .merge(workload::routes())
+    let router = Router::new()
+        .route("/cronjobs", get(cron_jobs::list_cron_jobs))
+        .route("/manifest", post(form_manifest::render_manifest))
+        .route("/jobs", get(jobs::list_jobs))
+        .route("/nodes", get(nodes::list_nodes))
+        .route("/queue", get(queue::get_queue))
+        .route("/session", get(session::get_session))
+        .route("/namespaces/{namespace}/permissions", get(session::get_permissions))
+        .route("/usage", get(usage::list_usage));
+    let job_views = [
+        ("/attempts", get(attempts::list_attempts)),
+        ("/files", get(files::list_files)),
+        ("/file", get(files::get_file)),
+        ("/items", get(items::list_items)),
+        ("", get(job::get_job)),
+        ("/log", get(log::get_log)),
+        ("/statistics", get(statistics::get_statistics)),
+        ("/verdict", get(verdict::get_verdict)),
+        ("/usage", get(workload::get_usage)),
+    ];
+    job_views.into_iter().fold(router, |router, (path, handler)| {
+        router.route(&format!("/namespaces/{{namespace}}/jobs/{{job}}{path}"), handler)
+    })
 }

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::AddAssign, sync::Arc};
 
-use axum::{Json, Router, extract::State, routing::get};
+use axum::{Json, extract::State};
 use http::StatusCode;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -94,12 +94,7 @@ pub(super) struct Resources {
     devices: BTreeMap<String, i64>,
 }
 
-/// Returns the route of the list.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/nodes", get(list_nodes))
-}
-
-async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<NodeList>, ApiError> {
+pub(super) async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<NodeList>, ApiError> {
     let client = gateway.api();
     let caches = &gateway.caches;
     let mut warnings = Warnings::default();

@@ -6,9 +6,8 @@ use std::{
 };
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Query, State, rejection::QueryRejection},
-    routing::get,
 };
 use piecework_batch_api::kinds::QUEUE;
 use piecework_client::untyped::append_query;
@@ -28,7 +27,7 @@ const MAX_WAITING_JOBS: usize = 100;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct QueueQuery {
+pub(super) struct QueueQuery {
     namespace: String,
 }
 
@@ -49,12 +48,7 @@ pub(crate) struct Queue {
     reserved: Vec<Reservation>,
 }
 
-/// Returns the route of the page.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/queue", get(get_queue))
-}
-
-async fn get_queue(
+pub(super) async fn get_queue(
     State(gateway): State<Gateway>,
     query: Result<Query<QueueQuery>, QueryRejection>,
 ) -> Result<Json<Queue>, ApiError> {

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Path, State},
-    routing::get,
 };
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::Namespace;
@@ -60,14 +59,7 @@ pub(crate) struct Permissions {
     suspend_cron_job: bool,
 }
 
-/// Returns the routes of this view.
-pub fn routes() -> Router<Gateway> {
-    Router::new()
-        .route("/session", get(get_session))
-        .route("/namespaces/{namespace}/permissions", get(get_permissions))
-}
-
-async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Session>, ApiError> {
+pub(super) async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Session>, ApiError> {
     let client = gateway.api();
     let all_namespaces = cluster_path::<Namespace>();
     let (user, list) =
@@ -115,7 +107,7 @@ async fn list_archived_namespaces(client: &ApiClient) -> Result<Vec<String>, Fai
 }
 
 /// The result only decides which buttons are enabled. The API server authorizes each action.
-async fn get_permissions(
+pub(super) async fn get_permissions(
     State(gateway): State<Gateway>,
     Path(namespace): Path<String>,
 ) -> Result<Json<Permissions>, ApiError> {

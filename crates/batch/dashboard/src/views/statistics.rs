@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Path, State},
-    routing::get,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as QuantityText;
 use piecework_api::quantity::Quantity;
@@ -19,11 +18,6 @@ use super::{
     live_attempts::{MAX_PODS, sample_pods},
 };
 use crate::{ApiError, Gateway};
-
-/// Returns the route of a Job's statistics.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/namespaces/{namespace}/jobs/{job}/statistics", get(get_statistics))
-}
 
 /// GET /namespaces/NAMESPACE/jobs/JOB/statistics
 #[derive(Serialize)]
@@ -62,7 +56,7 @@ impl DeclaredResources {
     }
 }
 
-async fn get_statistics(
+pub(super) async fn get_statistics(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
 ) -> Result<Json<StatisticsView>, ApiError> {

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Query, State, rejection::QueryRejection},
-    routing::get,
 };
 use jiff::Timestamp;
 use piecework_batch_api::usage::{ResourceSeconds, UsageRow, is_gpu};
@@ -16,7 +15,7 @@ use crate::{ApiError, Gateway};
 const GIBIBYTE: f64 = (1u64 << 30) as f64;
 
 #[derive(Deserialize)]
-struct UsageQuery {
+pub(super) struct UsageQuery {
     since: Timestamp,
 }
 
@@ -54,12 +53,7 @@ impl ResourceHours {
     }
 }
 
-/// Returns the route of the page.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/usage", get(list_usage))
-}
-
-async fn list_usage(
+pub(super) async fn list_usage(
     State(gateway): State<Gateway>,
     query: Result<Query<UsageQuery>, QueryRejection>,
 ) -> Result<Json<Vec<DailyUsage>>, ApiError> {

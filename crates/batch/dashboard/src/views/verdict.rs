@@ -3,9 +3,8 @@
 //! This reads all their records, so the page of a Job does not wait for it.
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Path, State},
-    routing::get,
 };
 use piecework_jobs::verdict::{Verdict, judge};
 use serde::Serialize;
@@ -25,12 +24,7 @@ pub(crate) struct VerdictView {
     commands: Vec<String>,
 }
 
-/// Returns the route of the verdict.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/namespaces/{namespace}/jobs/{job}/verdict", get(get_verdict))
-}
-
-async fn get_verdict(
+pub(super) async fn get_verdict(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
 ) -> Result<Json<VerdictView>, ApiError> {

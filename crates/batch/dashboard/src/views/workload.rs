@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Path, State},
-    routing::get,
 };
 use piecework_api::{
     metrics::Usage,
@@ -84,12 +83,8 @@ impl Workload {
     }
 }
 
-/// Returns the route of the live usage, which is separate because it waits for the nodes.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/namespaces/{namespace}/jobs/{job}/usage", get(get_usage))
-}
-
-async fn get_usage(
+/// This is a view of its own, because it waits for the nodes.
+pub(super) async fn get_usage(
     State(gateway): State<Gateway>,
     Path((namespace, name)): Path<(String, String)>,
 ) -> Result<Json<LiveUsage>, ApiError> {

@@ -5,9 +5,8 @@ mod search;
 mod table;
 
 use axum::{
-    Json, Router,
+    Json,
     extract::{Path, Query, State},
-    routing::get,
 };
 use piecework_jobs::results::fields::SortKey;
 use serde::{Deserialize, Serialize};
@@ -21,14 +20,9 @@ use crate::{ApiError, Gateway};
 
 const PAGE_ITEMS: usize = 20;
 
-/// Returns the route of a Job's items.
-pub fn routes() -> Router<Gateway> {
-    Router::new().route("/namespaces/{namespace}/jobs/{job}/items", get(list_items))
-}
-
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct ItemQuery {
+pub(super) struct ItemQuery {
     search: String,
     sort: Column,
     /// The position of the parameter or field by which to sort.
@@ -79,7 +73,7 @@ struct PlotPoint {
     value: f64,
 }
 
-async fn list_items(
+pub(super) async fn list_items(
     State(gateway): State<Gateway>,
     Path(target): Path<(String, String)>,
     Query(query): Query<ItemQuery>,
