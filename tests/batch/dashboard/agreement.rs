@@ -164,6 +164,7 @@ impl Scene {
 
         let verdict = self.view(&format!("{JOB}/verdict"));
         assert_eq!(self.read_json("why s").0["verdict"], verdict);
+        assert_eq!(job["verdict"], verdict);
         let is_stale = verdict["stale"] != "";
         let is_good = job["state"] == "Complete" && !is_stale;
         assert_eq!(results.status.success(), is_good, "{}{verdict}", text(&results));

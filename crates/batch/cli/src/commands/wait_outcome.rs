@@ -59,7 +59,7 @@ struct AwaitedJob {
     has_history: bool,
     /// Why the state may be out of date.
     problem: Option<String>,
-    /// Empty until the sweep is complete.
+    /// Empty until the sweep has ended.
     verdict: Verdict,
 }
 
@@ -88,11 +88,8 @@ impl AwaitedJob {
         result
     }
 
-    /// Reads the verdict on a complete sweep, and returns what is wrong with its results.
+    /// Reads the verdict on a sweep that has ended, and returns what is wrong with its results.
     async fn judge(&mut self, context: &Context, limit: Duration) -> Result<(), Failure> {
-        if self.summarize().state != JobState::Complete {
-            return Ok(());
-        }
         self.verdict = timeout(limit, judge_job(&context.client, &self.job))
             .await
             .unwrap_or_else(|_| Err(build_timeout_error()))?;
@@ -218,7 +215,13 @@ pub async fn wait(
                 result = job.confirm(context, lookup_limit).await;
             }
             if result.is_ok() && (job.has_history || Continuation::from_job(&job.job).number > 0) {
-                result = job.judge(context, lookup_limit).await;
+                match job.judge(context, lookup_limit).await {
+                    // As in `results`, the items that did not succeed decide the exit code.
+                    Err(doubt) if job.summarize().state != JobState::Complete => {
+                        context.terminal.write_stderr_line(&doubt.to_message());
+                    }
+                    judged => result = judged,
+                }
             }
         }
         (object, found, result)
