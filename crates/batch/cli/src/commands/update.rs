@@ -73,6 +73,11 @@ pub async fn update(
         options;
     if named.kind == Kind::Schedule {
         let cron_job = get_cron_job(&context.client, &named.namespace, &named.name).await?;
+        if cron_job.metadata.uid.as_ref() != Some(&named.uid) {
+            return Err(Failure::usage(format!(
+                "{named} has just been replaced; repeat the command"
+            )));
+        }
         let limits = ExecutionSpec {
             parallelism,
             timeout,
