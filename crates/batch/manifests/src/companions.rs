@@ -52,7 +52,8 @@ impl CompanionFiles {
         let name = job.metadata.name.as_ref().or(job.metadata.generate_name.as_ref());
         let definition = self.find_definition(name.map_or("", String::as_str), namespace);
         let paths = if is_local { self.paths.clone() } else { Vec::new() };
-        ManifestSource { paths, is_verbatim: definition == *object }.record(job, &definition);
+        ManifestSource { paths, is_verbatim: definition == *object, digest: 0 }
+            .record(job, &definition);
     }
 
     /// Returns the paths that reproduce the companions among a run's final `objects`, or `None` if

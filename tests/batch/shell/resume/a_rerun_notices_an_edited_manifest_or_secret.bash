@@ -24,6 +24,8 @@ for name in local server; do
     write "$broken" first
     exits 1 piecework run $attach job.yaml
     exits 1 piecework rerun $name --failed $file
+    sed -i 's/^spec:/&\n  parallelism: 2/' job.yaml
+    exits 1 piecework rerun $name --failed $file
     write "$broken" second
     exits 2 piecework rerun $name --failed $file
     grep 'secret/key has changed (1 item)' err

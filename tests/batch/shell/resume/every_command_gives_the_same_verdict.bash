@@ -22,4 +22,13 @@ for policy in keep rerun; do
     piecework results a > $policy
     piecework why a | { ! grep stale; }
 done
+# The name of a stale sweep can have passed to another.
+echo 'echo old; [ $1 != 2 ] || mv new.sh s.sh' > s.sh
+echo 'echo new' > new.sh
+exits 2 piecework run --attach --name a --host -j1 --array 1-3 -- sh s.sh {}
+uid=$(piecework why a -o json | grep -oP '"uid": "\K[^"]+')
+piecework run --attach --name a --host -- true
+exits 2 piecework wait $uid
+eval "$(grep -o "piecework rerun $uid .* --stale keep.*" err)"
+piecework wait $uid
 cat keep rerun | xargs | equals 'old old new new new new'

@@ -15,4 +15,4 @@ each -- echo report {} > report
 check -j1 --each f=a.txt,b.txt,c.txt,d.txt -- gzip {}
 echo 'echo old' > built.sh
 echo 'echo new' > source
-check --shell -- 'cp source built.sh && sh built.sh'
+check --shell -- 'cp source built.sh && sh ./built.sh'

@@ -35,6 +35,7 @@ piecework results sweep --dir all
 cat all/out/{1,2,3,4}.txt | xargs | equals '1 1 2 1 2 3 1 2 3 4'
 
 rm out
-piecework rerun local --failed > /dev/null
+# The unpacked sample is another directory than the one in which it ran.
+piecework rerun local --failed --stale keep > /dev/null
 sort ../runs-local | xargs | equals '1 2 2 3 4 4'
 piecework results local | grep -ao 'item [1-4]' | xargs | equals 'item 1 item 2 item 3 item 4'

@@ -146,6 +146,11 @@ impl Sweep {
         &self.newest.continuation.name
     }
 
+    /// Lists the records of all Jobs of this namespace that have had `name`, newest first.
+    pub(crate) async fn list_namesakes(&self, name: &str) -> Result<Vec<JobRecord>, Failure> {
+        list_records(&self.reader, &format!("metadata.name={name}")).await
+    }
+
     /// Returns the name, total and outcome.
     pub fn status(&self) -> SweepStatus {
         SweepStatus::from_job(&self.newest.job, self.newest.outcome)

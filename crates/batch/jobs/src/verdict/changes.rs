@@ -36,6 +36,10 @@ impl Changes {
         }
     }
 
+    pub fn contains(&self, description: &str) -> bool {
+        self.0.keys().any(|(other, _)| other == description)
+    }
+
     /// Adds all changes of `other`.
     pub fn merge(&mut self, other: Self) {
         for ((description, evidence), items) in other.0 {

@@ -60,6 +60,9 @@ pub(crate) struct Context {
     pub after: BTreeMap<String, DependencyState>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<ManifestSource>,
+    /// The UIDs of the runs whose stale results an earlier release has kept with only a warning.
+    #[serde(skip_serializing)]
+    pub outdated: BTreeMap<String, String>,
     /// The UID of the last run whose results the user has kept in spite of changes, and when.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<(String, Timestamp)>,

@@ -17,6 +17,7 @@ use piecework_client::untyped::{ApiClient, Failure};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    advice::{Advice, advise},
     changes::{Changes, compute_digest},
     context::Context,
     find_changes,
@@ -27,10 +28,14 @@ use crate::{
     sweep::{ItemList, Survey, Sweep, SweepRun},
 };
 
-/// The stale items of each dependency that has been judged, with a digest of their changes, by the
-/// UID of its newest run. It also ends a cycle, which reusing names can cause.
+/// The dependencies that have been judged. This also ends a cycle, which reusing names can cause.
 #[derive(Default)]
-pub(crate) struct Visited(HashMap<String, (ItemIndexes, u32)>);
+pub(crate) struct Visited {
+    /// The stale items of each, with a digest of their changes, by the UID of its newest run.
+    stale: HashMap<String, (ItemIndexes, u32)>,
+    /// What to do about each stale one, by the description of the change that it causes.
+    pub(super) advice: Vec<(String, Advice)>,
+}
 
 /// The state of a dependency when a run was submitted.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -84,19 +89,15 @@ async fn find_current(
     state: Option<&DependencyState>,
 ) -> Result<Option<Sweep>, Failure> {
     let (client, namespace) = (&sweep.reader.client, &sweep.reader.namespace);
-    let last = match sweep.reader.get(name).await {
-        Err(failure) if matches!(failure.code(), 403 | 404) => None,
-        last => Some(last?),
-    };
-    let last =
-        last.filter(|last| find_original_uid(&last.job) != find_original_uid(&sweep.newest.job));
     let known = match state {
         Some(state) => find(client, namespace, &state.run).await?,
         None => None,
     };
     let directory = known.as_ref().map_or(&sweep.newest, |known| &known.newest).directory();
-    match last.filter(|last| last.directory() == directory) {
-        Some(last) => find(client, namespace, last.uid()).await,
+    let mut namesakes = sweep.list_namesakes(name).await?.into_iter();
+    let own = find_original_uid(&sweep.newest.job);
+    match namesakes.find(|it| it.directory.as_deref() == directory && it.metadata.uid != own) {
+        Some(last) => find(client, namespace, &last.metadata.uid).await,
         None => Ok(known),
     }
 }
@@ -131,8 +132,11 @@ pub(super) async fn compare(
         }
         let pairs = pair_all(&own, &theirs);
         let select = |among: &ItemIndexes, affected: &ItemIndexes| match &pairs {
-            Some(pairs) => among.iter().filter(|own| affected.contains(pairs[own])).collect(),
-            None if affected.is_empty() => Vec::new(),
+            _ if affected.is_empty() => Vec::new(),
+            Some(pairs) => among
+                .iter()
+                .filter(|own| pairs.get(own).is_none_or(|it| affected.contains(*it)))
+                .collect(),
             None => Vec::from_iter(among.iter()),
         };
 
@@ -154,13 +158,17 @@ pub(super) async fn compare(
         }
 
         let uid = other.newest.uid();
-        if !visited.0.contains_key(uid) {
-            visited.0.insert(uid.into(), Default::default());
-            let (_, found) = Box::pin(find_changes(&other, visited)).await?;
-            visited.0.insert(uid.into(), (found.list_items(), found.compute_digest()));
-        }
-        let (stale, digest) = &visited.0[uid];
         let description = format!("job/{name} has stale results\ndecide about those first");
+        if !visited.stale.contains_key(uid) {
+            visited.stale.insert(uid.into(), Default::default());
+            let (_, found) = Box::pin(find_changes(&other, visited)).await?;
+            if !found.list_items().is_empty() {
+                let advice = advise(&other, &found, visited).await;
+                visited.advice.push((description.clone(), advice));
+            }
+            visited.stale.insert(uid.into(), (found.list_items(), found.compute_digest()));
+        }
+        let (stale, digest) = &visited.stale[uid];
         changes.add(description, digest.to_string(), select(&items.indexes, stale));
     }
     Ok(())

@@ -111,7 +111,9 @@ pub(crate) fn compare_records(
     let runs = survey.iter().filter_map(|(part, _)| Context::from_job(&part.run.job));
     let outputs = Vec::from_iter(runs.flat_map(|run| run.outputs));
     let kept = context.find_kept(sweep);
-    let arguments = CommandSpec::from_job(&sweep.newest.job).unwrap_or_default().command;
+    let mut arguments = CommandSpec::from_job(&sweep.newest.job).unwrap_or_default().command;
+    // A script for the shell is no path, even if it ends in one.
+    arguments.retain(|word| !word.contains([' ', '\t', '\n', '&', ';']));
     for (path, sightings) in collect_sightings(survey, done).0 {
         // These change by themselves, or differ between nodes.
         let is_exempt = is_log_name(&path)

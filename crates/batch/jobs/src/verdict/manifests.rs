@@ -12,8 +12,18 @@ use super::{
 };
 use crate::command::spec::CommandSpec;
 
-/// Names the digest of the Job's own document, in [`Context::digests`] and in messages.
+/// Names the digest of the Job's own document without its limits, in [`Context::digests`] and in messages.
 const DEFINITION: &str = "the manifest";
+
+/// The fields of a Job's spec that do not decide what an item computes.
+const LIMITS: [&str; 6] = [
+    "parallelism",
+    "backoffLimit",
+    "backoffLimitPerIndex",
+    "maxFailedIndexes",
+    "activeDeadlineSeconds",
+    "ttlSecondsAfterFinished",
+];
 
 /// The files that have defined a Job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +33,8 @@ pub struct ManifestSource {
     pub paths: Vec<String>,
     /// Whether the Job was submitted as it is written there, so that an edited one can be too.
     pub is_verbatim: bool,
+    /// A digest of the whole definition, which [`Self::record`] sets.
+    pub digest: u32,
 }
 
 impl ManifestSource {
@@ -32,18 +44,33 @@ impl ManifestSource {
     }
 
     /// Records that `job` was made from `definition`, which is a Job or CronJob of these files.
-    pub fn record(self, job: &mut Job, definition: &Value) {
+    pub fn record(mut self, job: &mut Job, definition: &Value) {
+        self.digest = compute_digest(&definition.to_string());
         let mut context =
             Context { source: Some(self), ..Context::from_job(job).unwrap_or_default() };
-        context.digests.insert(DEFINITION.into(), compute_digest(&definition.to_string()));
+        let work = remove_limits(definition.clone());
+        context.digests.insert(DEFINITION.into(), compute_digest(&work.to_string()));
         context.write(job);
     }
 
     /// Returns whether `job` was made from exactly this `definition`.
     pub fn is_unedited(job: &Job, definition: &Value) -> bool {
-        let digests = Context::from_job(job).unwrap_or_default().digests;
-        digests.get(DEFINITION) == Some(&compute_digest(&definition.to_string()))
+        Self::from_job(job).is_some_and(|it| it.digest == compute_digest(&definition.to_string()))
     }
+}
+
+fn remove_limits(mut job: Value) -> Value {
+    for path in ["/spec", "/spec/template/spec"] {
+        if let Some(Value::Object(fields)) = job.pointer_mut(path) {
+            fields.retain(|name, _| !LIMITS.contains(&name.as_str()));
+        }
+    }
+    if let Some(Value::Array(containers)) = job.pointer_mut("/spec/template/spec/containers") {
+        for fields in containers.iter_mut().filter_map(Value::as_object_mut) {
+            fields.retain(|name, _| name != "resources");
+        }
+    }
+    job
 }
 
 /// Returns `configmap/NAME` or `secret/NAME`, if `object` is either.

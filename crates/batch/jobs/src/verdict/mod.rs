@@ -4,6 +4,7 @@
 //! changes nothing. [`resume`](crate::resume) has checked the results that a new run keeps, so what
 //! remains to be found is what has changed since.
 
+mod advice;
 mod attempts;
 pub(crate) mod changes;
 pub(crate) mod context;
@@ -26,9 +27,7 @@ pub use self::{
     manifests::{ManifestSource, record_settings},
 };
 use crate::{
-    command::rerun::is_gang,
     results::output::missing::suggest_rerun,
-    suggestion::suggest_for,
     sweep::{ItemList, Survey, Sweep},
 };
 
@@ -86,7 +85,8 @@ impl Verdict {
 /// Fails if a record that exists cannot be read.
 pub async fn judge(sweep: &Sweep) -> Result<Verdict, Failure> {
     let (client, job) = (&sweep.reader.client, &sweep.newest.job);
-    let (survey, changes) = match find_changes(sweep, &mut Visited::default()).await {
+    let mut visited = Visited::default();
+    let (survey, changes) = match find_changes(sweep, &mut visited).await {
         // Nothing is known to a user who may only watch Jobs.
         Err(failure) if failure.code() == 403 => return Ok(Verdict::default()),
         found => found?,
@@ -113,10 +113,7 @@ pub async fn judge(sweep: &Sweep) -> Result<Verdict, Failure> {
             count(survey.succeeded.len().into(), "result"),
             changes.describe()
         );
-        let choices = [("run those items again", "rerun"), ("accept their results", "keep")];
-        // A gang cannot have a run without members, which would record the acceptance.
-        for (purpose, policy) in &choices[..if is_gang(job) { 1 } else { 2 }] {
-            let command = suggest_for(client, job, &["rerun", name, "--failed", "--stale", policy]);
+        for (purpose, command) in advice::advise(sweep, &changes, &visited).await {
             text += &format!("\nTo {purpose}: {command}");
             verdict.commands.push(command);
         }
@@ -125,7 +122,7 @@ pub async fn judge(sweep: &Sweep) -> Result<Verdict, Failure> {
     Ok(verdict)
 }
 
-/// Like [`judge`], for the sweep of a Job that has been followed. Nothing is known of one that has
+/// Like [`judge`], for a sweep as of one of its Jobs. Nothing is known of one that has
 /// neither an object nor a record.
 ///
 /// # Errors
@@ -133,10 +130,14 @@ pub async fn judge(sweep: &Sweep) -> Result<Verdict, Failure> {
 /// See [`judge`].
 pub async fn judge_job(client: &ApiClient, job: &Job) -> Result<Verdict, Failure> {
     let [namespace, uid] = [job.namespace(), job.uid()].map(Option::unwrap_or_default);
-    match Sweep::find(&client.silence(), &namespace, &uid).await {
-        Err(failure) if matches!(failure.code(), 403 | 404) => Ok(Verdict::default()),
-        sweep => Box::pin(judge(&sweep?)).await,
+    let mut sweep = match Sweep::find(&client.silence(), &namespace, &uid).await {
+        Err(failure) if matches!(failure.code(), 403 | 404) => return Ok(Verdict::default()),
+        sweep => sweep?,
+    };
+    if sweep.newest.uid() != uid {
+        sweep.newest = sweep.reader.get(&uid).await?;
     }
+    Box::pin(judge(&sweep)).await
 }
 
 /// Returns the changes that affect a success, and that the user has not accepted.
@@ -165,6 +166,11 @@ pub(crate) async fn compare_runs(
     visited: &mut Visited,
 ) -> Result<Changes, Failure> {
     let mut changes = Changes::default();
+    let outdated = Context::from_job(&sweep.newest.job).unwrap_or_default().outdated;
+    for (part, _) in survey.iter().filter(|(part, _)| outdated.contains_key(part.run.uid())) {
+        let description = "an earlier rerun has changed the upload or the image".into();
+        changes.add(description, part.run.uid().into(), part.indexes.iter());
+    }
     attempts::compare_images(sweep, survey, &mut changes).await?;
     dependencies::compare(sweep, survey, items, context, visited, &mut changes).await?;
     Ok(changes)
