@@ -19,6 +19,22 @@ fn readers_default_to_the_last_job_of_the_user() {
 }
 
 #[host_test(Root)]
+fn dependencies_reruns_and_deletions_reach_the_job_that_a_name_means() {
+    let script = include_str!("conventions/dependency_names.bash");
+    Shell::new(Account::Root).check(&[CLEANUP, script].concat());
+}
+
+#[host_test(Root)]
+fn a_rerun_keeps_what_was_edited_in_the_manifest_of_a_command() {
+    let script = "
+        piecework submit --dry-run --name edited --host -e WORD=old -- printenv WORD > job.yaml
+        sed -i 's/value: old/value: new/' job.yaml
+        piecework wait $(piecework submit job.yaml)
+        piecework rerun edited | equals new";
+    Shell::new(Account::Root).check(&[CLEANUP, script].concat());
+}
+
+#[host_test(Root)]
 fn a_command_reuses_a_name_unless_that_would_lose_results() {
     let shell = Shell::new(Account::Root);
     let server = shell.start_server(Account::Root, &["--allow-host-processes", "--no-history"]);

@@ -44,9 +44,9 @@ pub async fn find_objects(
     with_earlier_runs: bool,
 ) -> Result<Vec<Resolved>, Failure> {
     let Some((name, job)) = find_bare_name(resources, args).zip(job) else { return Ok(Vec::new()) };
-    let sweep = match job.result {
+    let job = match job.result {
         Ok(schedule) if schedule.kind == NameKind::Schedule => return Ok(vec![schedule]),
-        Ok(job) => Sweep::open(&context.client, &job).await?,
+        Ok(job) => job,
         Err(failure) if failure.is_not_found() => {
             let message =
                 format!("the server doesn't have a resource type or a Job named {name:?}");
@@ -54,18 +54,12 @@ pub async fn find_objects(
         }
         Err(failure) => return Err(failure),
     };
-    let mut runs = vec![sweep.newest.clone()];
-    // The name of a rerun means only that Job.
-    if with_earlier_runs && sweep.name() == name {
-        for uid in sweep.uids.values().filter(|uid| *uid != sweep.newest.uid()) {
-            match sweep.reader.get(uid).await {
-                Err(failure) if failure.is_not_found() => {}
-                run => runs.push(run?),
-            }
-        }
-    }
-    // Another Job may have taken the name of one that is gone.
-    runs.retain(|run| run.exists);
+    let sweep = Sweep::open(&context.client, &job).await?;
+    // The name of a rerun means only that Job. Another Job may have taken the name of one that is gone.
+    let runs = match with_earlier_runs && sweep.name() == job.name && !job.is_alone {
+        true => sweep.list_existing().await?,
+        false => Vec::from_iter(Some(sweep.newest.clone()).filter(|run| run.exists)),
+    };
     if runs.is_empty() {
         let history = suggest(&sweep.reader.client, &sweep.reader.namespace, &["history", name]);
         return Err(Failure::NotFound(format!(

@@ -3,6 +3,7 @@
 use clap::{Arg, Args, builder::Resettable};
 use futures::future::LocalBoxFuture;
 use piecework_batch_api::items::ItemIndexes;
+use piecework_client::untyped::Failure;
 use piecework_jobs::{
     names::{self, Access, JobName, Resolved},
     results::collect::stores_files,
@@ -85,7 +86,18 @@ pub fn prepare_rerun<'a>(
                         .await?
                 }
             };
-            Sweep::open(&client, &job.require_job(&client).await?).await?.advance().await
+            let job = job.require_job(&client).await?;
+            let sweep = Sweep::open(&client, &job).await?;
+            let named = sweep.newest.clone();
+            let sweep = sweep.advance().await?;
+            if named.command_line() != sweep.newest.command_line() {
+                let name = sweep.name();
+                return Err(Failure::usage(format!(
+                    "job/{name} has since been rerun with another command; write {name} to repeat \
+                     that one, and add the command that you want after --"
+                )));
+            }
+            Ok(sweep)
         };
         let sweep = finding.await.map_err(|failure| {
             let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());

@@ -74,14 +74,7 @@ pub(super) async fn cancel(State(gateway): State<Gateway>, target: JobTarget) ->
 pub(super) async fn delete(State(gateway): State<Gateway>, target: JobTarget) -> ActionResponse {
     perform(gateway, async move |client| {
         let sweep = find_target(client, target).await?;
-        let mut runs = Vec::new();
-        for uid in sweep.uids.values() {
-            match sweep.reader.get(uid).await {
-                Err(failure) if failure.is_not_found() => {}
-                run => runs.push(run?),
-            }
-        }
-        runs.retain(|run| run.exists);
+        let runs = sweep.list_existing().await?;
         if runs.is_empty() {
             return Err(describe_absence(&sweep));
         }

@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
-    core::v1::ConfigMap,
+    core::v1::{ConfigMap, EnvVar, Volume},
 };
 use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::{
@@ -49,7 +49,7 @@ use crate::{
     object::{
         access::{
             find_annotation, find_variable, job_spec, job_spec_mut, main_container,
-            main_container_mut, remove_annotations, remove_keys, set_annotation,
+            main_container_mut, pod_spec, remove_annotations, remove_keys, set_annotation,
         },
         fields::{
             escape, find_program, has_terminal, is_single_command, make_stdin_unreadable,
@@ -111,6 +111,31 @@ fn is_template(job: &Job, value: &str) -> bool {
     has_placeholder_for(job, value) || has_placeholder_for(job, &value.replace("{{", "{"))
 }
 
+/// Returns whether `built` has all that `earlier` had, apart from the variables of `changes`. A Job
+/// can differ from its options if it was edited, if its submission has chosen the node that has its
+/// mounts, or if an earlier release gave the options another meaning.
+fn reproduces(built: &Job, earlier: &Job, changes: &CommandSpec) -> bool {
+    let mut earlier = earlier.clone();
+    portability::restore(&mut earlier);
+    let [new, old] = [built, &earlier].map(main_container);
+    let has_variable = |variable: &EnvVar| {
+        variable.value.is_none()
+            || variable.name.starts_with("PIECEWORK_")
+            || changes.execution.list_variables().any(|name| *name == variable.name)
+            || find_variable(new, &variable.name).is_some_and(|kept| kept.value == variable.value)
+    };
+    let has_command = describe_command(new) == describe_command(old)
+        && old.env.iter().flatten().all(has_variable);
+    let [new, old] = [built, &earlier].map(pod_spec);
+    let has_volume =
+        |volume: &Volume| new.volumes.iter().flatten().any(|kept| kept.name == volume.name);
+    has_command
+        && old.volumes.iter().flatten().all(has_volume)
+        && (uses_host(built) || new.node_selector == old.node_selector)
+        && (&new.service_account_name, &new.tolerations)
+            == (&old.service_account_name, &old.tolerations)
+}
+
 /// What a rerun is made from. The resulting Job has all items of the sweep. The caller then selects
 /// the items to run, and links the Job to the sweep.
 pub struct Template<'a> {
@@ -136,11 +161,8 @@ impl Template<'_> {
         random: [u8; 5],
     ) -> Result<(JobOrigin, Vec<ConfigMap>, Job), Failure> {
         let built = self.build(changes, grid, caller, random);
-        let describe = |job: &Job| describe_command(main_container(job));
-        // A Job can differ from its options if kubectl has created an edited copy of it, or if an
-        // earlier release gave them another meaning.
         let is_faithful =
-            built.as_ref().is_ok_and(|(_, job)| describe(job) == describe(self.newest));
+            built.as_ref().is_ok_and(|(_, job)| reproduces(job, self.newest, changes));
         if is_faithful || changes_command(self.newest, changes) {
             return built.map(|(inputs, job)| (JobOrigin::Options, inputs, job));
         }

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::{
     control::ensure_not_held,
-    history::HistoryClient,
+    history::{HistoryClient, bucket::save_new},
     limits::TRIGGER_ATTEMPTS,
     names::schedule::format_record_selector,
     object::{fields::encode, requests},
@@ -79,6 +79,7 @@ impl ManualRun<'_> {
         self.check_forbidden(&jobs)?;
         let job = build_job(&self.cron_job, &jobs, self.last_number);
         let stored = client.post(&path, &encode(&job)?).await?;
+        let created = save_new(client, requests::decode(&stored)?).await;
         match self.policy() {
             // Deleting last keeps the active Job if the new one is rejected, and leaves no moment
             // at which another trigger sees no Job.
@@ -90,7 +91,6 @@ impl ManualRun<'_> {
             }
             // A scheduled run may have started since the first list.
             "Forbid" => {
-                let created: Job = requests::decode(&stored)?;
                 let mut others = self.list_jobs().await?;
                 others.retain(|job| job.metadata.uid != created.metadata.uid);
                 if let Err(failure) = self.check_forbidden(&others) {

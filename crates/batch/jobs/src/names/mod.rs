@@ -32,12 +32,13 @@ pub async fn resolve(
     name: &JobName,
     access: Access,
 ) -> Result<Resolved, Failure> {
-    let answer = ask_server(client, Some(namespace), name).await;
-    let places =
-        Places { namespace: namespace.into(), server: "on the server".into(), ..Places::default() };
-    let Choice { chosen, notes } = choose(name, access, answer, &places)?;
-    notes.iter().for_each(|note| client.report(note));
-    Ok(chosen.target)
+    choose_on_server(
+        client,
+        namespace,
+        name,
+        access,
+        ask_server(client, Some(namespace), name).await,
+    )
 }
 
 /// Reads the sweep that a name in a Job's options means, such as its own or that of `--after`.
@@ -46,6 +47,21 @@ pub async fn resolve(
 ///
 /// Fails like [`resolve`] and [`Sweep::open`].
 pub async fn find_sweep(client: &ApiClient, namespace: &str, name: &str) -> Result<Sweep, Failure> {
-    let job = resolve(client, namespace, &JobName::of_job(name), Access::Outcome).await?;
-    Sweep::open(client, &job).await
+    let name = JobName::of_job(name);
+    let answer = search::ask(client, Some(namespace), &name, true).await;
+    Sweep::open(client, &choose_on_server(client, namespace, &name, Access::Outcome, answer)?).await
+}
+
+fn choose_on_server(
+    client: &ApiClient,
+    namespace: &str,
+    name: &JobName,
+    access: Access,
+    answer: Answer,
+) -> Result<Resolved, Failure> {
+    let places =
+        Places { namespace: namespace.into(), server: "on the server".into(), ..Places::default() };
+    let Choice { chosen, notes } = choose(name, access, answer, &places)?;
+    notes.iter().for_each(|note| client.report(note));
+    Ok(chosen.target)
 }

@@ -40,9 +40,20 @@ pub struct Answer {
 /// Returns the server's candidates. Without a `namespace`, that of the client is searched, and for an
 /// omitted name also all others.
 pub async fn ask_server(client: &ApiClient, namespace: Option<&str>, name: &JobName) -> Answer {
+    ask(client, namespace, name, false).await
+}
+
+/// With `sees_runs`, a local run that shares the server's history can take the name of an object.
+pub(super) async fn ask(
+    client: &ApiClient,
+    namespace: Option<&str>,
+    name: &JobName,
+    sees_runs: bool,
+) -> Answer {
     let is_unscoped = namespace.is_none();
     let namespace = namespace.unwrap_or(client.default_namespace());
-    let mut search = Search { client, namespace, name, history: None, found: Vec::new() };
+    let mut search =
+        Search { client, namespace, name, sees_runs, history: None, found: Vec::new() };
     let failure = Box::pin(search.run(is_unscoped)).await.err();
     Answer { candidates: search.found, failure }
 }
@@ -51,6 +62,7 @@ struct Search<'a> {
     client: &'a ApiClient,
     namespace: &'a str,
     name: &'a JobName,
+    sees_runs: bool,
     history: Option<HistoryClient>,
     found: Vec<Candidate>,
 }
@@ -103,13 +115,18 @@ impl Search<'_> {
         let recorded =
             allow_absence(find_named(&**history, self.namespace, self.name.stem()).await);
         let recorded = if is_elsewhere { recorded? } else { recorded.ok().flatten() };
-        for one in recorded.into_iter().flatten() {
-            if one.target.uid == self.found[0].target.uid {
-                self.found[0] = one;
-            } else if is_elsewhere {
-                self.found.push(one);
-            }
+        let mut recorded = recorded.unwrap_or_default();
+        let uid = self.found[0].target.uid.clone();
+        if let Some(own) = recorded.iter().position(|one| one.target.uid == uid) {
+            self.found[0] = recorded[own].clone();
         }
+        // The history lists the last Job first, but may not have recorded the object yet.
+        let is_superseded = self.sees_runs
+            && recorded.first().is_some_and(|last| last.target.uid != uid)
+            && history.find(self.namespace, &uid).await?.is_some();
+        recorded.retain(|one| one.target.uid != uid && (is_elsewhere || is_superseded));
+        let position = if is_superseded { 0 } else { 1 };
+        self.found.splice(position..position, recorded);
         Ok(())
     }
 

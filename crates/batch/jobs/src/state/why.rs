@@ -34,6 +34,7 @@ use piecework_reconcile::{job::conditions::is_finished, ownership};
 
 use crate::{
     command::transfer,
+    history::bucket::estimate_items,
     history::{AttemptFilter, HistoryClient, identify_record},
     limits::{
         MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT, WHY_MAX_EXAMPLES, WHY_MAX_OBJECTS, WHY_MAX_PODS,
@@ -98,6 +99,9 @@ pub async fn gather_cron_job(
     let object = client.get(&object_path::<CronJob>(namespace, name)).await?;
     let cron_job: CronJob = requests::decode(&object)?;
     let jobs = requests::list_typed(client, &namespace_path::<Job>(namespace)).await?;
+    let jobs = Vec::from_iter(
+        jobs.into_iter().map(|job| Arc::new(estimate_items(Arc::unwrap_or_clone(job)))),
+    );
     let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
     let fields = format!("involvedObject.uid={}", ownership::uid(&cron_job.metadata));
     let page = reader.list("Events", &reader.path("events"), &fields, WHY_MAX_OBJECTS).await;

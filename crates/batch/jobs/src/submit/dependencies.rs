@@ -23,7 +23,7 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Fails if a dependency has neither a Job nor a record, if its name is ambiguous, or if it is
+/// Fails if a dependency has neither a Job nor a record, or if it is
 /// unfinished and the server `is_temporary`.
 pub async fn check(
     client: &ApiClient,
@@ -55,7 +55,7 @@ async fn check_dependency(
     Dependency { name, kind }: &Dependency,
     is_temporary: bool,
 ) -> Result<Option<String>, Failure> {
-    let sweep = match find_sweep(client, namespace, name).await {
+    let sweep = match find_sweep(&client.silence(), namespace, name).await {
         Err(failure) if failure.is_not_found() => {
             return Err(Failure::usage(format!(
                 "the dependency job/{name} is neither in namespace {namespace} nor in its \
@@ -66,17 +66,7 @@ async fn check_dependency(
         Err(_) if !is_temporary => return Ok(None),
         sweep => sweep?,
     };
-    // The user means the Job from this directory, but the Job controller ignores directories and
-    // would wait for the last Job of that name.
-    if let Ok(last) = sweep.reader.get(name).await
-        && find_original_uid(&last.job) != find_original_uid(&sweep.newest.job)
-    {
-        return Err(Failure::usage(format!(
-            "the dependency job/{name} would mean a later Job from another directory; use `{}` \
-             instead, or submit that work under a name of its own",
-            suggest(client, namespace, &["wait", name])
-        )));
-    }
+    let name = sweep.name();
     let problem = match (sweep.status().outcome, kind) {
         (JobOutcome::Active, _) if is_temporary => {
             return Err(Failure::usage(format!(
@@ -92,10 +82,27 @@ async fn check_dependency(
     let mut warning =
         format_warning(format!("job/{name} {problem}, so a Job that waits for it will fail"));
     if *kind != DependencyKind::Failure {
-        let rerun = suggest(client, namespace, &["rerun", sweep.name(), "--failed"]);
+        let rerun = suggest(client, namespace, &["rerun", name, "--failed"]);
         warning += &format!("; first use `{rerun}`");
     }
     Ok(Some(warning))
+}
+
+/// Replaces the name of a command's dependency with a UID, if the name means another Job to the user
+/// than to the Job controller, which knows nothing of directories and local runs.
+pub async fn pin(client: &ApiClient, job: &mut Job) {
+    let namespace = job.namespace().unwrap_or_default();
+    for Dependency { name, kind } in JobExtensions::from_job(job).dependencies {
+        // What cannot be read is left to `check`.
+        let Ok(sweep) = find_sweep(client, &namespace, &name).await else { continue };
+        let meant = find_original_uid(&sweep.newest.job);
+        if sweep.reader.get(&name).await.is_ok_and(|last| find_original_uid(&last.job) != meant)
+            && let Some(names) = job.annotations_mut().get_mut(kind.annotation())
+        {
+            let replace = |one| if one == name { meant } else { one };
+            *names = Vec::from_iter(names.split(',').map(replace)).join(",");
+        }
+    }
 }
 
 /// Removes the dependencies of a rerun that were met earlier in its sweep and have since expired,

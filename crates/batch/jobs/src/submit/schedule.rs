@@ -122,10 +122,8 @@ pub async fn update(
     let changes = CommandSpec { execution, ..CommandSpec::default() };
     let variables = main_container(&job).env.clone();
     apply_limits(&mut job, &changes, 1)?;
-    if changes.execution.cpus.is_none() {
-        // The submission has dropped the thread counts that the user's variables override.
-        main_container_mut(&mut job).env = variables;
-    }
+    // New thread counts would override the user's own, which are in the schedule's Secret.
+    main_container_mut(&mut job).env = variables;
     capacity::check(client, &mut job, true).await?;
     cron_job.spec.job_template = JobTemplateSpec { metadata: Some(job.metadata), spec: job.spec };
     if let Some(times) = times {

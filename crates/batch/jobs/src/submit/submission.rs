@@ -208,6 +208,9 @@ impl<'a> Submission<'a> {
         if let Some(caller) = caller.filter(|_| !given.resume) {
             verdict::record(client, &request.namespace, job, caller).await?;
         }
+        if !(is_manifest || is_scheduled) {
+            dependencies::pin(client, job).await;
+        }
         if is_built && !(continues || is_scheduled || is_temporary) {
             self.predecessor =
                 name_reuse::find_predecessor(client, request, job).await?.map(Box::new);

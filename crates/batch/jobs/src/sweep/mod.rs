@@ -141,6 +141,18 @@ impl Sweep {
         Ok(self)
     }
 
+    /// Returns the runs whose Jobs are still on the server, newest first.
+    pub async fn list_existing(&self) -> Result<Vec<SweepRun>, Failure> {
+        let mut runs = Vec::new();
+        for uid in self.uids.values().rev() {
+            match self.reader.get(uid).await {
+                Err(failure) if failure.is_not_found() => {}
+                run => runs.extend(Some(run?).filter(|run| run.exists)),
+            }
+        }
+        Ok(runs)
+    }
+
     /// Returns the name of the original Job.
     pub fn name(&self) -> &str {
         &self.newest.continuation.name
