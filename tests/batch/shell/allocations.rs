@@ -8,21 +8,22 @@ use piecework_harness::{host_test, smoke_test};
 use super::{Account, PRELUDE, Shell};
 use crate::onboarding::guide::page::Page;
 
-/// Defines `fit.sh`. An item above the number in `~/limit` waits, and exits with 0 on SIGTERM.
+/// Defines `fit.sh`. An item above the number from `allow` waits, and exits with 0 on SIGTERM. The
+/// script does not name the file with that number, which would then count as an input.
 const SWEEP: &str = r#"
     cat > fit.sh <<'END'
 #!/bin/bash
 trap 'exit 0' TERM
 echo "item $1"
-until [ "$1" -le "$(cat ~/limit)" ]; do touch ~/waiting/$$; sleep 0.05; done
+until [ "$1" -le "$(cat ~/gate/*)" ]; do touch ~/waiting/$$; sleep 0.05; done
 seq "$1"000 | gzip -n
 mkdir -p out
 seq "$1" 5000 | gzip -n > "out/$1.gz"
 END
     chmod +x fit.sh
-    allow() { echo $1 > ~/limit; }
+    allow() { echo $1 > ~/gate/limit; }
     await_items() { eventually "ls ~/waiting | tail -n +$1 | grep ."; }
-    mkdir ~/waiting
+    mkdir ~/waiting ~/gate
 "#;
 
 #[smoke_test(Root, Program("newuidmap"), Program("slirp4netns"))]
