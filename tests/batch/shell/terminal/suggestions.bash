@@ -9,7 +9,7 @@ suggested() { cat out err | grep -m 1 -oP "piecework $1 [^\`]*?(?=( --dir DIR)?(
 exits 1 pw run --name a --host --array 1-2 --shell -- '[ {} = 1 ] || cat fix*'
 logs=$(suggested logs) rerun=$(suggested rerun)
 exits 0 eval "$logs"
-grep 'fix\*: No such file' out err
+grep 'fix.*: No such file' out err
 for reader in wait results; do
   exits 1 pw $reader a
   eval "$(suggested why)" | grep 'index 2'
