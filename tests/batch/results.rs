@@ -68,7 +68,7 @@ fn rows_have_the_fields_and_the_origin_of_each_result() {
     workspace.write("task", r#"echo log; echo "{\"score\": $1}"; [ $1$2 = 9 -o $1$2 = 10x ]"#);
     workspace.write("lines", "8\n9\n10\n");
     workspace.expect(1, "run --name a --host --each-line lines -- sh task {}");
-    workspace.command("rerun a --stale keep --index 2 -- sh task {} x").output().unwrap();
+    workspace.command("rerun a --index 2 -- sh task {} x").output().unwrap();
     let (out, _) = workspace.expect(1, "results a -o json --sort=-score");
     let mut rows: Vec<Value> = serde_json::from_str(&out).unwrap();
     assert!(rows[0]["version"] != rows[1]["version"] && rows[1]["version"] == rows[2]["version"]);

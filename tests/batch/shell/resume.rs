@@ -509,7 +509,7 @@ fn a_full_rerun_supersedes_earlier_results() {
         xargs < out | equals 'new 1 new 3'
         exits 1 piecework rerun a --index 3
         exits 1 piecework wait a
-        piecework rerun a --failed --stale keep -- 'echo fixed {} | cat' | equals 'fixed 2'
+        piecework rerun a --failed -- 'echo fixed {} | cat' | equals 'fixed 2'
         piecework results a | xargs | equals 'new 1 fixed 2 new 3'
         piecework results a-rerun-0 | xargs | equals 'old 1 old 2 old 3'
         piecework wait a

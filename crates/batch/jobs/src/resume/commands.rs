@@ -22,6 +22,9 @@ use crate::{
     },
 };
 
+/// Begins the description of a change of the command's words.
+pub(super) const NEW_COMMAND: &str = "the command has changed";
+
 /// Returns the description and the evidence of each change from `earlier` to `job`, apart from
 /// files and the image.
 pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
@@ -64,7 +67,7 @@ pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
     if let [old, new] = commands
         && old != new
     {
-        descriptions.push(format!("the command has changed\nbefore: {old}\nnow:    {new}"));
+        descriptions.push(format!("{NEW_COMMAND}\nbefore: {old}\nnow:    {new}"));
     }
     let links = read_relocation(job).links;
     if read_relocation(earlier).links != links {

@@ -32,6 +32,8 @@ pub(super) struct Comparison<'a> {
     /// The paths that the items of the new Job name. `None` if this process cannot see their files.
     named: Option<&'a HashMap<PathBuf, Naming>>,
     pub changes: Changes,
+    /// Whether the user has typed a new command for only some items, which decides about the others.
+    pub accepts_command: bool,
 }
 
 impl<'a> Comparison<'a> {
@@ -41,7 +43,7 @@ impl<'a> Comparison<'a> {
         kept: &'a ItemIndexes,
         named: Option<&'a HashMap<PathBuf, Naming>>,
     ) -> Self {
-        Self { sweep, survey, kept, named, changes: Changes::default() }
+        Self { sweep, survey, kept, named, changes: Changes::default(), accepts_command: false }
     }
 
     /// Iterates over the Jobs that have run some of the kept items, with their share.
@@ -109,11 +111,17 @@ impl<'a> Comparison<'a> {
         let earlier = Context::from_job(&sweep.newest.job).unwrap_or_default();
         let mut context = Context::from_job(job).unwrap_or_default();
         context.add_lists(run.sources);
+        let mut typed = Changes::default();
         for (other, own) in self.divide() {
             for (description, evidence) in commands::compare(other, job) {
-                self.changes.add(description, evidence, own.iter());
+                let is_typed =
+                    self.accepts_command && description.starts_with(commands::NEW_COMMAND);
+                let changes = if is_typed { &mut typed } else { &mut self.changes };
+                changes.add(description, evidence, own.iter());
             }
         }
+        let earlier_results = typed.list_items().len();
+        context.accepted.extend(typed.accept(None));
         let files = named.map(|named| LocalFiles::new(sweep, named, job));
         match &files {
             _ if kept.is_empty() => {}
@@ -148,6 +156,10 @@ impl<'a> Comparison<'a> {
         let amount = format!("{} of {}", stale.len(), count(kept.len().into(), "result"));
         let reasons = changes.describe();
         match run.policy {
+            _ if stale.is_empty() && earlier_results > 0 => {
+                let amount = count(earlier_results.into(), "result");
+                client.inform(&format!("keeping {amount} of the earlier command"));
+            }
             _ if stale.is_empty() => {}
             None => {
                 return Err(Failure::usage(format!(

@@ -86,6 +86,9 @@ pub(crate) async fn review_rerun(
         collected = Some(hide_downloads(sweep, &survey, &mut rerun).await?);
     }
     let mut comparison = Comparison::new(sweep, &survey, &kept, named.as_ref());
+    let [old, new] =
+        [newest, &job].map(|job| CommandSpec::from_job(job).unwrap_or_default().command);
+    comparison.accepts_command = rerun.policy.is_none() && rerun.sources.is_empty() && old != new;
     if let Some(image) = image {
         choose_for_rerun(&client.silence(), &mut job, Some(image))?;
         let current = CurrentImage::find(client, request, &job).await?;
