@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::AsyncBufRead;
-use http::{Extensions, Method, Request};
+use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use parking_lot::Mutex;
@@ -33,7 +33,6 @@ pub struct ApiClient {
     reported_warnings: Arc<Mutex<BTreeSet<String>>>,
     server_arguments: Arc<[String]>,
     is_piecework: Arc<OnceCell<bool>>,
-    shared: Arc<Mutex<Extensions>>,
 }
 
 impl ApiClient {
@@ -45,7 +44,6 @@ impl ApiClient {
             reported_warnings: Arc::default(),
             server_arguments: Arc::default(),
             is_piecework: Arc::default(),
-            shared: Arc::default(),
         }
     }
 
@@ -114,12 +112,6 @@ impl ApiClient {
         self.is_piecework.get_or_try_init(ask).await.copied()
     }
 
-    /// Returns the `T` that this client shares with its clones, in which a higher layer keeps what
-    /// belongs to the connection.
-    pub fn share<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
-        self.shared.lock().get_or_insert_default::<Arc<T>>().clone()
-    }
-
     /// Sends a GET request.
     ///
     /// # Errors
@@ -136,15 +128,6 @@ impl ApiClient {
     /// See [`Self::get`].
     pub async fn get_typed<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         self.send(Method::GET, path, JSON, None).await
-    }
-
-    /// Like [`Self::get`], but also returns what the client's own layers attached to the response.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::get`].
-    pub async fn get_with_extensions(&self, path: &str) -> Result<(Value, Extensions), Failure> {
-        Box::pin(self.exchange(build_request(Method::GET, path, JSON, None)?)).await
     }
 
     /// Sends a GET request with a custom `Accept` header.
@@ -199,13 +182,10 @@ impl ApiClient {
         accept: &str,
         body: Option<(&str, &Value)>,
     ) -> Result<T, Failure> {
-        Ok(Box::pin(self.exchange(build_request(method, path, accept, body)?)).await?.0)
+        Box::pin(self.exchange(build_request(method, path, accept, body)?)).await
     }
 
-    async fn exchange<T: DeserializeOwned>(
-        &self,
-        request: Request<Body>,
-    ) -> Result<(T, Extensions), Failure> {
+    async fn exchange<T: DeserializeOwned>(&self, request: Request<Body>) -> Result<T, Failure> {
         let path = request.uri().to_string();
         // A write that is given up could still take effect, so only reads have a deadline.
         let limit = if request.method() == Method::GET { READ_TIMEOUT } else { Duration::MAX };
@@ -221,7 +201,7 @@ impl ApiClient {
         if status.is_success()
             && let Ok(response) = serde_json::from_slice(&bytes)
         {
-            return Ok((response, head.extensions));
+            return Ok(response);
         }
         match serde_json::from_slice::<Value>(&bytes) {
             Ok(value) if value["kind"] == "Status" => Err(Failure::Status(value)),
