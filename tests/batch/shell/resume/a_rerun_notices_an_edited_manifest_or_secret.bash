@@ -18,7 +18,7 @@ spec:
 END
 }
 broken='echo old; [ $JOB_COMPLETION_INDEX = 0 ]'
-attach= file=
+attach='' file=''
 for name in local server; do
     [ $name = local ] || { attach=--attach; file='-f job.yaml'; }
     write "$broken" first

@@ -32,7 +32,7 @@ pub(super) struct Comparison<'a> {
     /// The paths that the items of the new Job name. `None` if this process cannot see their files.
     named: Option<&'a HashMap<PathBuf, Naming>>,
     pub changes: Changes,
-    /// Whether the user has typed a new command for only some items, which decides about the others.
+    /// Whether the user has typed a new command for some items, which decides about the others.
     pub accepts_command: bool,
 }
 

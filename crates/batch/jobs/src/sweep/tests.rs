@@ -82,7 +82,8 @@ impl Server {
         let sweep = self.find().await;
         let mut manifest =
             plan(&sweep, &spec, &[], &Default::default()).await.unwrap()?.encode().unwrap();
-        manifest["metadata"]["uid"] = format!("uid-{}", self.jobs.lock().len()).into();
+        manifest["metadata"]["uid"] =
+            format!("{}{:012}", &UID[..24], self.jobs.lock().len()).into();
         let completed = ItemIndexes::from_count(succeeded).to_string();
         let is_complete = manifest["spec"]["completions"] == succeeded;
         let status = json!({"succeeded": succeeded, "completedIndexes": completed});

@@ -65,7 +65,8 @@ pub struct ResultsOptions {
 /// # Errors
 ///
 /// Returns [`Failure::Incomplete`], after printing what exists, unless every item has a whole
-/// result. Also fails then if a result is stale, and earlier if the Job does not exist, or if a request or a write fails.
+/// result. Also fails then if a result is stale, and earlier if the Job does not exist, or if a
+/// request or a write fails.
 pub async fn results(
     context: &Context,
     options: ResultsOptions,
