@@ -95,8 +95,9 @@ impl Context {
     }
 }
 
-/// Runs a command on the `jobs` of its [`Verb::build_job_query`], and returns its exit code. Errors are printed to stderr, followed by
-/// `not_found_hint` if a command that reads the history does not find its object.
+/// Runs a command on the `jobs` of its [`Verb::build_job_query`], and returns its exit code. Errors
+/// are printed to stderr, followed by `not_found_hint` if a command that reads the history does not
+/// find its object.
 pub fn run_verb(
     context: Context,
     verb: Verb,

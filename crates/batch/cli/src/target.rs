@@ -55,7 +55,7 @@ pub async fn find_objects(
         Err(failure) => return Err(failure),
     };
     let sweep = Sweep::open(&context.client, &job).await?;
-    // The name of a rerun means only that Job. Another Job may have taken the name of one that is gone.
+    // The name of a rerun means only that Job. Another may have taken the name of one that is gone.
     let runs = match with_earlier_runs && sweep.name() == job.name && !job.is_alone {
         true => sweep.list_existing().await?,
         false => Vec::from_iter(Some(sweep.newest.clone()).filter(|run| run.exists)),

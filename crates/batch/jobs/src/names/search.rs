@@ -1,6 +1,6 @@
 //! Asks a server or a history for the candidates of a name.
 
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, future::ready};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_batch_api::{
@@ -115,18 +115,23 @@ impl Search<'_> {
         let recorded =
             allow_absence(find_named(&**history, self.namespace, self.name.stem()).await);
         let recorded = if is_elsewhere { recorded? } else { recorded.ok().flatten() };
-        let mut recorded = recorded.unwrap_or_default();
         let uid = self.found[0].target.uid.clone();
-        if let Some(own) = recorded.iter().position(|one| one.target.uid == uid) {
-            self.found[0] = recorded[own].clone();
+        let mut is_recorded = false;
+        for one in recorded.into_iter().flatten() {
+            if one.target.uid == uid {
+                (self.found[0], is_recorded) = (one, true);
+            } else if is_elsewhere {
+                self.found.push(one);
+            }
         }
-        // The history lists the last Job first, but may not have recorded the object yet.
-        let is_superseded = self.sees_runs
-            && recorded.first().is_some_and(|last| last.target.uid != uid)
-            && history.find(self.namespace, &uid).await?.is_some();
-        recorded.retain(|one| one.target.uid != uid && (is_elsewhere || is_superseded));
-        let position = if is_superseded { 0 } else { 1 };
-        self.found.splice(position..position, recorded);
+        if self.sees_runs && is_recorded {
+            // A request by name prefers the object, so only the list shows what has come since.
+            let selector = format!("metadata.name={}", self.name.stem());
+            let listed = history.list(Some(self.namespace), "", &selector);
+            let later = listed.try_take_while(|record| ready(Ok(record.metadata.uid != uid)));
+            let later: Vec<_> = allow_absence(later.try_collect().await)?.unwrap_or_default();
+            self.found.splice(..0, later.iter().map(Candidate::from_record));
+        }
         Ok(())
     }
 

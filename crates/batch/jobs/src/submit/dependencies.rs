@@ -94,7 +94,7 @@ pub async fn pin(client: &ApiClient, job: &mut Job) {
     let namespace = job.namespace().unwrap_or_default();
     for Dependency { name, kind } in JobExtensions::from_job(job).dependencies {
         // What cannot be read is left to `check`.
-        let Ok(sweep) = find_sweep(client, &namespace, &name).await else { continue };
+        let Ok(sweep) = find_sweep(&client.silence(), &namespace, &name).await else { continue };
         let meant = find_original_uid(&sweep.newest.job);
         if sweep.reader.get(&name).await.is_ok_and(|last| find_original_uid(&last.job) != meant)
             && let Some(names) = job.annotations_mut().get_mut(kind.annotation())
