@@ -71,21 +71,12 @@ fn rows_have_the_fields_and_the_origin_of_each_result() {
     workspace.command("rerun a --index 2 -- sh task {} x").output().unwrap();
     let (out, _) = workspace.expect(1, "results a -o json --sort=-score");
     let mut rows: Vec<Value> = serde_json::from_str(&out).unwrap();
-    assert!(
-        rows[0]["codeVersion"] != rows[1]["codeVersion"]
-            && rows[1]["codeVersion"] == rows[2]["codeVersion"]
-    );
+    assert!(rows[0]["digest"] != rows[1]["digest"] && rows[1]["digest"] == rows[2]["digest"]);
     assert!(rows[0]["finishedAt"].as_str() >= rows[1]["finishedAt"].as_str().or(Some("~")));
     for row in &mut rows {
-        for varying in [
-            "message",
-            "node",
-            "seconds",
-            "cpuSeconds",
-            "peakMemoryBytes",
-            "finishedAt",
-            "codeVersion",
-        ] {
+        for varying in
+            ["message", "node", "seconds", "cpuSeconds", "peakMemoryBytes", "finishedAt", "digest"]
+        {
             row.as_object_mut().unwrap().remove(varying).expect(varying);
         }
     }

@@ -31,7 +31,7 @@ const BUILT_IN: [&str; 16] = [
     "peakMemoryBytes",
     "run",
     "command",
-    "codeVersion",
+    "digest",
     "finishedAt",
     "outputEncoding",
     "output",
@@ -143,7 +143,7 @@ impl Columns {
     pub fn fit(&self, sorted: usize) -> (Vec<usize>, Vec<usize>) {
         let mut wanted = Vec::from_iter(0..=self.find("state").unwrap_or(0));
         wanted.extend(self.output + usize::from(!self.fields.is_empty())..self.names.len());
-        let details = ["reason", "seconds", "codeVersion", "finishedAt"];
+        let details = ["reason", "seconds", "digest", "finishedAt"];
         wanted.extend(details.into_iter().filter_map(|name| self.find(name)));
         wanted.retain(|&column| self.widths[column] > 0);
         if !wanted.contains(&sorted) {

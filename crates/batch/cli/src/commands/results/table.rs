@@ -324,7 +324,7 @@ mod tests {
         }
         let csv = concat!(
             "index,rate,state,reason,message,exitCode,attempts,node,seconds,cpuSeconds,",
-            "peakMemoryBytes,run,command,codeVersion,finishedAt,loss,outputEncoding,output\n",
+            "peakMemoryBytes,run,command,digest,finishedAt,loss,outputEncoding,output\n",
             "0,9,Succeeded,,,,,,,,,,,,,NaN,utf-8,\"{\"\"loss\"\":NaN}\"\n",
         );
         assert_eq!(print(TableFormat::Csv, "index", &outputs[..1]).unwrap(), [csv, ""]);
