@@ -69,7 +69,7 @@ pub struct Submission<'a> {
     transfer: Option<TransferSettings<'a>>,
     /// The finished Job whose name the only Job takes.
     predecessor: Option<Box<Job>>,
-    /// The Jobs of all stages so far.
+    /// The Jobs that have been created, in any stage.
     pub all_jobs: Vec<CreatedJob>,
     /// The Jobs of the current stage that have been created.
     pub jobs: Vec<CreatedJob>,

@@ -78,7 +78,7 @@ impl Verdict {
     }
 }
 
-/// Judges the successes that the sweep has so far. This reads all their records.
+/// Judges the successes of a sweep, which need not have ended. This reads all their records.
 ///
 /// # Errors
 ///
