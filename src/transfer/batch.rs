@@ -11,7 +11,10 @@ use piecework_batch_api::{
 };
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_content::BlobStore;
-use piecework_jobs::history::bucket::records::{Record, RecordLog, Tallies};
+use piecework_jobs::history::bucket::{
+    REFUSED_EXIT_CODE,
+    records::{Record, RecordLog, Tallies},
+};
 use piecework_runner::{
     exit::{ExitCause, ItemExit},
     plan::PlannedItem,
@@ -163,6 +166,7 @@ impl<'a> Batch<'a> {
             return INTERRUPTED_EXIT_CODE;
         }
         let code = self.failure_code.and_then(|code| u8::try_from(code).ok());
-        code.filter(|code| ![0, INTERRUPTED_EXIT_CODE].contains(code)).unwrap_or(1)
+        code.filter(|code| ![0, INTERRUPTED_EXIT_CODE, REFUSED_EXIT_CODE].contains(code))
+            .unwrap_or(1)
     }
 }

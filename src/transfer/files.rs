@@ -33,6 +33,8 @@ use piecework_snapshot::{Bundle, Snapshot, store_bundle};
 
 /// A short outage of the bucket must not cost an item its work.
 const MAX_OUTAGE: Duration = Duration::from_secs(300);
+/// How long a Pod that has failed may take to learn whether its keys are the cause.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Holds a large output while it is stored.
 const OUTPUT_FILE: &str = "output";
 
@@ -56,6 +58,13 @@ impl PodStore {
         let bucket = Bucket::open_with(&transfer.bucket, variables)?;
         let renewing = bucket.clone().with_renewal(jiff::Timestamp::now());
         Ok(Self { bucket, blobs: RetryingStore::new(Arc::new(renewing), MAX_OUTAGE) })
+    }
+
+    /// Returns whether the bucket refuses requests that every Pod of the Job needs.
+    pub async fn is_refused(transfer: &Transfer) -> bool {
+        let Ok(store) = Self::open(transfer) else { return false };
+        let check = tokio::time::timeout(CHECK_TIMEOUT, store.bucket.check_access()).await;
+        matches!(check, Ok(Err(piecework_content::Error::Refused(_))))
     }
 
     /// Saves the Job unless a client has, so that readers find its records after Kubernetes has

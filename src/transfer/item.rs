@@ -29,6 +29,7 @@ use piecework_batch_api::{
     },
     variables::UNREADABLE_INPUT_VARIABLE,
 };
+use piecework_jobs::history::bucket::REFUSED_EXIT_CODE;
 use piecework_runner::{
     exit::{ExitCause, ItemExit},
     handover,
@@ -72,11 +73,12 @@ pub fn run(command: &[OsString]) -> anyhow::Result<u8> {
         .context("PIECEWORK_TRANSFER_IMAGE does not match the client; use the same version")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(run_batch(command, &transfer));
+    let is_refused = result.is_err() && runtime.block_on(PodStore::is_refused(&transfer));
     runtime.shutdown_background();
     result.or_else(|error| {
         let message = transfer.redact(format!("{error:#}"));
         fs::write(MESSAGE_PATH, message).with_context(|| format!("cannot write {MESSAGE_PATH}"))?;
-        Ok(1)
+        Ok(if is_refused { REFUSED_EXIT_CODE } else { 1 })
     })
 }
 

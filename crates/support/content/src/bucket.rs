@@ -197,7 +197,27 @@ impl Bucket {
 
     /// Describes an object, if it exists.
     pub async fn find(&self, key: &str) -> Result<Option<Entry>> {
-        Ok(allow_missing(self.connect()?.head(&self.locate(key)).await)?.map(Entry::from))
+        let found = allow_missing(self.connect()?.head(&self.locate(key)).await);
+        if matches!(found, Err(Error::Refused(_))) {
+            // The response to a HEAD has no body, so only a GET learns the reason.
+            allow_missing(self.connect()?.get(&self.locate(key)).await)?;
+        }
+        Ok(found?.map(Entry::from))
+    }
+
+    /// Writes, reads, lists, and looks for a missing object, which S3 answers with 403 unless the
+    /// keys may list it.
+    pub async fn check_access(&self) -> Result<()> {
+        let digest = self.put_bytes("piecework".into()).await?;
+        self.read(&build_blob_key(&digest)).await?;
+        let missing = format!("{BLOBS}/missing");
+        match try_join(self.find(&missing), self.list(&missing)).await {
+            Err(Error::Refused(message)) => Err(Error::Refused(format!(
+                "the keys need the permission s3:ListBucket, also to see that an object is \
+                 missing: {message}"
+            ))),
+            other => other.map(drop),
+        }
     }
 
     /// Lists the objects directly in `directory`, in no particular order.

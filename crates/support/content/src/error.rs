@@ -2,7 +2,14 @@
 
 use std::io;
 
+use http::StatusCode;
+use object_store::RetryError;
+
 use crate::Digest;
+
+/// Parts of the codes with which S3 and STS answer 400, although AWS's SDKs repeat the request.
+const TRANSIENT_CODES: [&str; 5] =
+    ["RequestTimeout", "Throttl", "SlowDown", "PriorRequestNotComplete", "IDPCommunicationError"];
 
 /// The result of an operation on content.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -22,7 +29,8 @@ pub enum Error {
     /// The namespace's quota or the store's disk has no room.
     #[error("{0}")]
     Full(String),
-    /// The user lacks permission, or the server is not set up to store content.
+    /// The user lacks permission, a bucket rejects the request, or the server is not set up to
+    /// store content.
     #[error("{0}")]
     Refused(String),
     /// The server does not have the content API, as is the case with Kubernetes.
@@ -66,7 +74,16 @@ impl From<object_store::Error> for Error {
 
         let first: &(dyn std::error::Error + 'static) = &error;
         let message = format!("content store: {}", piecework_telemetry::format_error_chain(first));
-        let is_full = std::iter::successors(Some(first), |&cause| cause.source())
+        let causes = || std::iter::successors(Some(first), |&cause| cause.source());
+        let response = causes().find_map(|cause| cause.downcast_ref::<RetryError>());
+        let code = response.and_then(find_code).unwrap_or_default();
+        if ["ExpiredToken", "TokenRefreshRequired"].contains(&code) {
+            // The rest of this response quotes the token.
+            return Self::Refused(format!("the AWS keys have expired ({code})"));
+        }
+        let is_rejected = response.and_then(RetryError::status).is_some_and(is_final)
+            && !TRANSIENT_CODES.iter().any(|part| code.contains(part));
+        let is_full = causes()
             .filter_map(|cause| cause.downcast_ref::<io::Error>())
             .any(|cause| matches!(cause.kind(), StorageFull | QuotaExceeded));
         match error {
@@ -74,8 +91,77 @@ impl From<object_store::Error> for Error {
             NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. } => {
                 Self::Refused(message)
             }
+            _ if is_rejected => Self::Refused(message),
             _ if is_full => Self::Full(message),
             _ => Self::Unavailable(message),
         }
+    }
+}
+
+/// Returns the `Code` of an error in S3's format.
+fn find_code(response: &RetryError) -> Option<&str> {
+    Some(response.body()?.split_once("<Code>")?.1.split_once('<')?.0)
+}
+
+/// S3 answers 409 while another operation on the object is in progress.
+fn is_final(status: StatusCode) -> bool {
+    status.is_client_error() && !matches!(status.as_u16(), 408 | 409 | 429)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
+    use crate::Bucket;
+
+    /// Opens a bucket that gives every request the same answer.
+    async fn open_failing(status: u16, code: &str) -> Bucket {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let response = format!(
+            "HTTP/1.1 {status} No\r\nconnection: close\r\n\r\n\
+             <Error><Code>{code}</Code><Token-0>secret</Token-0></Error>"
+        );
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut lines = BufReader::new(&mut stream).lines();
+                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let variables = [
+            ("AWS_ENDPOINT_URL", endpoint.as_str()),
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_SECRET_ACCESS_KEY", "key"),
+        ];
+        Bucket::open_with("s3://lab", variables.map(|(name, value)| (name.into(), value.into())))
+            .unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_client_error_is_final_unless_s3_asks_for_a_retry() {
+        for (status, code, is_transient) in [
+            (400, "InvalidToken", false),
+            (403, "AccessDenied", false),
+            (405, "MethodNotAllowed", false),
+            (400, "RequestTimeout", true),
+            (409, "OperationAborted", true),
+        ] {
+            let bucket = open_failing(status, code).await;
+            for error in [bucket.read("a").await.unwrap_err(), bucket.list("a").await.unwrap_err()]
+            {
+                assert_eq!(error.is_transient(), is_transient, "{error}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn expired_keys_are_named_also_after_a_response_without_a_body() {
+        let error = open_failing(400, "ExpiredToken").await.find("a").await.unwrap_err();
+        assert!(!error.is_transient());
+        assert_eq!(error.to_string(), "the AWS keys have expired (ExpiredToken)");
     }
 }

@@ -29,6 +29,7 @@ use piecework_batch_api::{
 };
 
 use super::build::select_placeholder;
+use crate::history::bucket::REFUSED_EXIT_CODE;
 use crate::object::{
     access::{
         add_reference, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
@@ -87,10 +88,12 @@ pub(crate) fn wrap(job: &mut Job, image: &str, secret: &str) {
     if let Some(seconds) = pod_spec_mut(job).active_deadline_seconds.take() {
         set_annotation(job, ITEM_TIMEOUT_ANNOTATION, seconds.to_string());
     }
+    let refusal = build_refusal_rule(job);
     // Only a Job whose items can safely restart has a failure policy. Others must not ignore an
     // interruption.
     if let Some(policy) = &mut job_spec_mut(job).pod_failure_policy {
         policy.rules.push(build_interruption_rule());
+        policy.rules.push(refusal);
     }
     let mut installer = build_installer(main_container(job), image);
     if needs_other_user(&installer, pod_spec(job)) {
@@ -141,8 +144,9 @@ pub(crate) fn remove(job: &mut Job) {
         pod_spec_mut(job).active_deadline_seconds = Some(timeout.cast_signed());
     }
     remove_annotations(job, &[BUCKET_ANNOTATION, ITEM_TIMEOUT_ANNOTATION]);
+    let refusal = build_refusal_rule(job);
     if let Some(policy) = &mut job_spec_mut(job).pod_failure_policy {
-        policy.rules.retain(|rule| *rule != build_interruption_rule());
+        policy.rules.retain(|rule| *rule != build_interruption_rule() && *rule != refusal);
     }
     if uses_work_directory(job) {
         main_container_mut(job).working_dir = Some(WORK_DIRECTORY.into());
@@ -240,6 +244,20 @@ fn build_interruption_rule() -> PodFailurePolicyRule {
     };
     PodFailurePolicyRule {
         action: "Ignore".into(),
+        on_exit_codes: Some(codes),
+        on_pod_conditions: None,
+    }
+}
+
+/// Returns the rule that stops the Job once the bucket refuses a Pod, as it would all others.
+fn build_refusal_rule(job: &Job) -> PodFailurePolicyRule {
+    let codes = PodFailurePolicyOnExitCodesRequirement {
+        container_name: Some(main_container(job).name.clone()),
+        operator: "In".into(),
+        values: vec![REFUSED_EXIT_CODE.into()],
+    };
+    PodFailurePolicyRule {
+        action: "FailJob".into(),
         on_exit_codes: Some(codes),
         on_pod_conditions: None,
     }

@@ -4,6 +4,7 @@
 
 use std::{ffi::OsStr, time::Duration};
 
+use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::{
     api::{batch::v1::Job, core::v1::ConfigMap},
@@ -19,6 +20,7 @@ use piecework_batch_api::{
     },
 };
 use piecework_client::{
+    clock::{Clock, SystemClock},
     path::object_path,
     untyped::{ApiClient, Failure, Reporter},
 };
@@ -35,7 +37,7 @@ use crate::{
     history::content::{BUCKET_VARIABLE, open_bucket, parse_bucket_url},
     object::{
         access::{
-            find_annotation, main_container, pod_spec, pod_spec_mut, remove_annotations,
+            find_annotation, job_spec, main_container, pod_spec, pod_spec_mut, remove_annotations,
             set_annotation,
         },
         fields::{
@@ -47,6 +49,10 @@ use crate::{
 
 const IMAGE_VARIABLE: &str = "PIECEWORK_TRANSFER_IMAGE";
 const ACCOUNT_VARIABLE: &str = "PIECEWORK_TRANSFER_SERVICE_ACCOUNT";
+/// `aws configure export-credentials` sets this for temporary keys.
+const EXPIRY_VARIABLE: &str = "AWS_CREDENTIAL_EXPIRATION";
+/// How long a Job without a timeout is assumed to need its keys.
+const ASSUMED_DURATION: Duration = Duration::from_hours(1);
 /// Other `AWS_*` variables may be unrelated secrets, or name files of this machine.
 const SETTING_VARIABLES: [&str; 9] = [
     "AWS_ALLOW_HTTP",
@@ -66,6 +72,8 @@ pub struct TransferSettings<'a> {
     image: &'a str,
     service_account: Option<&'a str>,
     variables: Vec<(String, String)>,
+    /// When the keys that the Pods get expire, if that is known.
+    expiry: Option<Timestamp>,
     is_scheduled: bool,
 }
 
@@ -76,7 +84,7 @@ impl<'a> TransferSettings<'a> {
     /// # Errors
     ///
     /// Fails if the Job has files but cannot use a bucket, if a setting is missing, or if the bucket
-    /// is not writable.
+    /// refuses the keys.
     pub async fn load(
         client: &ApiClient,
         job: &mut Job,
@@ -102,7 +110,7 @@ impl<'a> TransferSettings<'a> {
         }
         let settings = Self { is_scheduled, ..Self::read(caller)? };
         // Otherwise, a Job without an upload would find out only after its work.
-        let probe = open_bucket(settings.bucket)?.put_bytes("piecework".into()).await;
+        let probe = open_bucket(settings.bucket)?.check_access().await;
         probe.map_err(|error| settings.describe_error(&error))?;
         portability::restore(job);
         set_annotation(job, BUCKET_ANNOTATION, settings.bucket);
@@ -124,7 +132,30 @@ impl<'a> TransferSettings<'a> {
         let variables = (keys.chain(SETTING_VARIABLES))
             .filter_map(|name| Some((name.to_owned(), find(name)?.to_owned())))
             .collect();
-        Ok(Self { bucket, image, service_account, variables, is_scheduled: false })
+        let expiry = find(EXPIRY_VARIABLE).filter(|_| service_account.is_none());
+        let expiry = expiry.and_then(|text| text.parse().ok());
+        Ok(Self { bucket, image, service_account, variables, expiry, is_scheduled: false })
+    }
+
+    /// Says when the keys expire, as a warning if the Job may last longer.
+    fn report_expiry(&self, job: &Job, now: Timestamp, reporter: &dyn Reporter) {
+        let Some(expiry) = self.expiry else { return };
+        let spec = job_spec(job);
+        let [items, parallelism] =
+            [spec.completions, spec.parallelism].map(|n| n.unwrap_or(1).max(1).unsigned_abs());
+        let needed = find_timeout(job)
+            .map_or(ASSUMED_DURATION, |each| each.saturating_mul(items.div_ceil(parallelism)));
+        let left = Duration::try_from(expiry.duration_since(now)).unwrap_or_default();
+        let text = format!(
+            "your AWS keys expire in {} min, at {expiry:.0}, which stops a Job that is still \
+             running",
+            left.as_secs() / 60
+        );
+        if self.is_scheduled || left < needed {
+            reporter.warn(&format!("{text}; use keys that last longer, or {ACCOUNT_VARIABLE}"));
+        } else {
+            reporter.inform(&text);
+        }
     }
 
     /// Stores the Job's items, whose ConfigMaps must exist, and makes its Pods use the bucket.
@@ -156,6 +187,7 @@ impl<'a> TransferSettings<'a> {
             upload: find_annotation(job, UPLOAD_ANNOTATION).map(String::from),
             patterns,
         };
+        self.report_expiry(job, SystemClock.now(), reporter);
         if is_single_command(job) {
             let name = job.name_any();
             reporter.inform(&format!(
@@ -216,7 +248,7 @@ impl<'a> TransferSettings<'a> {
 
     fn describe_error(&self, error: &piecework_content::Error) -> Failure {
         Failure::usage(format!(
-            "cannot write to {}: {error}; check {BUCKET_VARIABLE} and the AWS_* variables",
+            "cannot use {}: {error}; check {BUCKET_VARIABLE} and the AWS_* variables",
             self.bucket
         ))
     }
@@ -228,7 +260,48 @@ fn find_variable<'a>(caller: &'a Caller, name: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+
     use super::*;
+    use crate::object::requests::decode;
+
+    struct Messages(RefCell<String>);
+
+    impl Reporter for Messages {
+        fn report(&self, message: &str) {
+            self.0.borrow_mut().push_str(message);
+        }
+    }
+
+    #[test]
+    fn keys_that_may_not_outlast_the_job_get_a_warning() {
+        let mut caller = Caller::default();
+        for (name, value) in [
+            (BUCKET_VARIABLE, "s3://lab"),
+            (IMAGE_VARIABLE, "piecework"),
+            (EXPIRY_VARIABLE, "1970-01-01T02:00:00+00:00"),
+        ] {
+            caller.variables.insert(name.into(), value.into());
+        }
+        for (timeout, items, is_scheduled, warns) in [
+            (None, 100, false, false),
+            (None, 1, true, true),
+            (Some(18_000), 1, false, true),
+            (Some(3000), 4, false, false),
+            (Some(3000), 5, false, true),
+        ] {
+            let template = json!({"spec": {"activeDeadlineSeconds": timeout, "containers": []}});
+            let spec = json!({"completions": items, "parallelism": 2, "template": template});
+            let job: Job = decode(&json!({"spec": spec})).unwrap();
+            let settings =
+                TransferSettings { is_scheduled, ..TransferSettings::read(&caller).unwrap() };
+            let messages = Messages(RefCell::default());
+            settings.report_expiry(&job, Timestamp::UNIX_EPOCH, &messages);
+            let text = messages.0.take();
+            assert!(text.contains("in 120 min, at 1970-01-01T02:00:00Z"), "{text}");
+            assert_eq!(text.contains("warning"), warns, "{timeout:?} {items}: {text}");
+        }
+    }
 
     #[test]
     fn pods_get_keys_only_without_a_service_account() {

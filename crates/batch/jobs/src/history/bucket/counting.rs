@@ -6,7 +6,10 @@ use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::transfer::find_bucket;
 use piecework_client::untyped::{ApiClient, Failure};
 
-use super::{BucketHistory, status::expand_batches};
+use super::{
+    BucketHistory,
+    status::{expand_batches, explain_refusal},
+};
 use crate::object::{
     status::determine_outcome,
     watch::{Update, watch},
@@ -17,6 +20,7 @@ pub async fn count_items(client: &ApiClient, mut job: Job) -> Job {
     // A Job stays controllable without its bucket. Readers of results report that failure.
     let Some(history) = find_history(client, &job).await else { return job };
     expand_batches(&mut job);
+    explain_refusal(&mut job);
     if determine_outcome(&job).is_none() {
         return job;
     }

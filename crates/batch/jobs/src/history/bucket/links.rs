@@ -58,12 +58,14 @@ pub(super) async fn list_unlinked(bucket: &Bucket, job: &Job) -> Result<Vec<Job>
 ///
 /// # Errors
 ///
-/// Fails if a link is still missing after `limit`, or if the bucket cannot be read by then.
+/// Fails if a link is still missing after `limit`, or if the bucket refuses the keys or cannot be
+/// read by then.
 pub async fn wait_for_links(bucket: &Bucket, job: &Job, limit: Duration) -> Result<()> {
     let deadline = Instant::now() + limit;
     loop {
         let result = check_links(bucket, job).await;
-        if result.is_ok() || Instant::now() >= deadline {
+        let is_refused = matches!(&result, Err(BucketError::Store(error)) if !error.is_transient());
+        if result.is_ok() || is_refused || Instant::now() >= deadline {
             return result;
         }
         sleep(POLL_PERIOD).await;

@@ -36,6 +36,9 @@ use super::{
     select_page,
 };
 
+/// The exit code of a Pod that the bucket refuses, which stops its Job. It is `EX_NOPERM`.
+pub const REFUSED_EXIT_CODE: u8 = 77;
+
 type ArchiveResult<T> = piecework_history::Result<T>;
 
 /// Reads the records in a bucket. It copies those that it needs into an archive in memory, so that

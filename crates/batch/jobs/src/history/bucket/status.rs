@@ -19,7 +19,10 @@ use piecework_batch_api::{
     transfer::{find_batch_size, select_batch},
 };
 
-use super::records::{Tallies, mark_lost};
+use super::{
+    REFUSED_EXIT_CODE,
+    records::{Tallies, mark_lost},
+};
 use crate::object::{
     access::{job_spec, job_status, main_container},
     fields::count_retries,
@@ -158,9 +161,24 @@ fn describe_death(pod: &Pod) -> Option<Attempt> {
     Some(found.resolve_reason(pod))
 }
 
+/// Replaces Kubernetes' account of a Pod that has stopped the Job, which has only an exit code.
+pub fn explain_refusal(job: &mut Job) {
+    let text = format!("exit code {REFUSED_EXIT_CODE} matching FailJob");
+    for condition in job.status.iter_mut().flat_map(|status| &mut status.conditions).flatten() {
+        if condition.message.as_ref().is_some_and(|message| message.contains(&text)) {
+            condition.reason = Some("BucketRefused".into());
+            condition.message = Some(
+                "the Pods' AWS keys have expired or lack a permission; rerun it with new ones"
+                    .into(),
+            );
+        }
+    }
+}
+
 /// Lets the records decide the items. If the Job is gone, they also decide whether it has finished,
 /// which `now` is then the time of.
 pub fn apply_records(job: &mut Job, tallies: &Tallies, exists: bool, now: Time) {
+    explain_refusal(job);
     let items = list_items(job);
     let [counted_successes, counted_failures] = read_outcomes(job);
     let succeeded: ItemIndexes =
