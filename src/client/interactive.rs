@@ -42,7 +42,7 @@ pub fn connect(config: kube::Config) -> anyhow::Result<kube::Client> {
 
 fn build_client(config: &kube::Config) -> anyhow::Result<kube::Client> {
     let [initial, max] = BUSY_BACKOFF;
-    Ok(retry::build_client(config.clone(), RetryPolicy::new(initial, max, BUSY_RETRIES, true)?)?)
+    retry::build_client(config.clone(), RetryPolicy::new(initial, max, BUSY_RETRIES, true)?)
 }
 
 /// A client with its idle connections, and what is needed to replace them.

@@ -23,10 +23,11 @@ pub async fn load_config(path: &Path) -> anyhow::Result<kube::Config> {
         .with_context(|| format!("kubeconfig {}", path.display()))
 }
 
-/// Returns the configuration of the current context.
+/// Returns the configuration of the current context, after its credential plugin has run.
 pub async fn convert_kubeconfig(kubeconfig: Kubeconfig) -> anyhow::Result<kube::Config> {
     let explicit_proxy = has_proxy_url(&kubeconfig);
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?;
+    super::credentials::log_in(&config).await?;
     Ok(strip_env_proxy(config, explicit_proxy))
 }
 

@@ -1,6 +1,7 @@
 //! Chooses an API server and builds clients for it.
 
 mod clock_offset;
+mod credentials;
 pub(crate) mod interactive;
 pub mod kubeconfig;
 mod left_behind;

@@ -11,7 +11,7 @@ use tower::{
 };
 
 /// Builds a client that retries according to `policy`, but retries a POST only after a 429.
-pub fn build_client(config: kube::Config, policy: RetryPolicy) -> kube::Result<kube::Client> {
+pub fn build_client(config: kube::Config, policy: RetryPolicy) -> anyhow::Result<kube::Client> {
     let client = super::transport::build_client(config)?;
     let namespace = client.default_namespace().to_owned();
     let service = tower::service_fn(move |request: Request<Body>| {

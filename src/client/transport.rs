@@ -5,32 +5,42 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
+    rt::{TokioExecutor, TokioTimer},
 };
 use kube::client::{Body, ConfigExt};
 use piecework_proxy::{Proxy, ProxyConnector};
+use rustls::{ClientConfig, pki_types::ServerName};
 use tower::{BoxError, ServiceBuilder};
 
-/// Detects a proxy that disappears during a watch.
+use super::credentials::{authenticate, explain_handshake_error};
+
+/// Detects a server or proxy that disappears during a watch.
 const KEEPALIVE_PERIOD: Duration = Duration::from_secs(15);
 
-/// Builds a client that does not retry.
-pub fn build_client(mut config: kube::Config) -> kube::Result<kube::Client> {
+/// Builds a client that repeats a request only with renewed credentials.
+pub fn build_client(config: kube::Config) -> anyhow::Result<kube::Client> {
+    authenticate(config, connect)
+}
+
+fn connect(config: &kube::Config, tls: ClientConfig) -> anyhow::Result<kube::Client> {
     let proxy = match &config.proxy_url {
         Some(url) => Some(Proxy::new(&url.to_string(), "the kubeconfig's proxy-url")),
         None => Proxy::find_for_api_server(&config.cluster_url.to_string()),
     };
-    if proxy.is_none() {
-        config.default_retry = false;
-        return kube::Client::try_from(config);
-    }
     let mut tcp = HttpConnector::new();
     tcp.set_keepalive(Some(KEEPALIVE_PERIOD));
     tcp.set_keepalive_interval(Some(KEEPALIVE_PERIOD));
     let tunnel = ProxyConnector::new(tcp, proxy);
-    let https = config.rustls_https_connector_with_connector(tunnel)?;
+    let mut https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+    if let Some(name) = config.tls_server_name.clone().filter(|name| !name.is_empty()) {
+        let name = ServerName::try_from(name).context("invalid tls-server-name")?;
+        https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
+    }
+    let https = https.enable_http1().wrap_connector(tunnel);
     let mut connector = hyper_timeout::TimeoutConnector::new(https);
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_read_timeout(config.read_timeout);
@@ -39,7 +49,13 @@ pub fn build_client(mut config: kube::Config) -> kube::Result<kube::Client> {
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
-        .map_err(BoxError::from)
-        .service(Client::builder(TokioExecutor::new()).build::<_, Body>(connector));
-    Ok(kube::Client::new(service, config.default_namespace))
+        .map_err(|error: hyper_util::client::legacy::Error| {
+            explain_handshake_error(BoxError::from(error))
+        })
+        .service(
+            Client::builder(TokioExecutor::new())
+                .pool_timer(TokioTimer::new())
+                .build::<_, Body>(connector),
+        );
+    Ok(kube::Client::new(service, config.default_namespace.clone()))
 }

@@ -26,6 +26,7 @@ pub const REQUIREMENTS: &[Requirement] = &[
     Requirement::Root,
     Requirement::Program("containerd"),
     Requirement::Program("runc"),
+    Requirement::Program("openssl"),
     Requirement::Program("/usr/lib/cni/bridge"),
     Requirement::KernelFile("/dev/kmsg"),
 ];
@@ -72,6 +73,7 @@ impl Cluster {
 
         let k = &control_plane.kubectl;
         control_plane.create_user("user");
+        super::credentials::use_plugin(path);
         k.ok(&["create", "rolebinding", "user", "--clusterrole=edit", "--user=user"]);
         k.wait("create", "node/control-plane");
         k.wait("condition=Ready", "node/control-plane");

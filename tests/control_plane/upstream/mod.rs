@@ -6,6 +6,7 @@ mod bucket_files;
 mod client_tools;
 mod control_plane;
 mod creates;
+mod credentials;
 mod cron_job_controller;
 mod custom_resources;
 mod difference;
@@ -50,9 +51,11 @@ pub fn list_trials() -> Vec<Trial> {
     ];
     let mut trials = Vec::from(trials);
     trials.push(guard(agent::trial(), &[Requirement::Root]));
+    trials.push(guard(credentials::trial(), &[Requirement::Root, Requirement::Program("openssl")]));
     trials.push(kubelet_trial("commands run with nothing installed", portable_jobs::check));
     let with_bucket = [
         kubelet_trial("results in a bucket outlast their Pods and Job", bucket_files::check),
+        kubelet_trial("a bucket that refuses the keys stops the Job", credentials::check_bucket),
         guard(same_command::trial(), kubelet::REQUIREMENTS),
     ];
     trials.extend(with_bucket.map(|trial| guard(trial, &[Bucket::REQUIREMENT])));
