@@ -18,7 +18,8 @@ for claim in '' tomorrow; do
   CLAIMED_EXPIRY=$claim piecework controllers --kubeconfig ~/user.conf 2>log &
   trap 'kill $!' EXIT
   eventually test -s ~/pki/issued
-  sleep 6 # The first certificate has expired by then.
+  # This pause outlasts the first certificate.
+  sleep 6
   admin create job "late$claim" --image busybox --dry-run=client -o json |
     admin patch --local -f - -o json -p '{"spec": {"managedBy": "piecework.dev/job-controller"}}' |
     admin create -f -
