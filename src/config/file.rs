@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     ffi::OsStr,
-    fs::File,
     io,
     path::{Path, PathBuf},
 };
@@ -33,7 +32,7 @@ pub(super) fn load(
 
 /// Reads a file that a person has written, such as settings or a token.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    io::read_to_string(piecework_text::decode(File::open(path)?))
+    io::read_to_string(&piecework_text::read(path)?[..])
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<Setting>> {

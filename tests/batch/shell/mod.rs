@@ -16,6 +16,7 @@ mod image;
 mod input;
 mod inspection;
 mod item_records;
+mod limits;
 mod live_runs;
 mod messages;
 mod node_faults;

@@ -109,7 +109,12 @@ impl Terminal {
     ///
     /// Fails on any other write error.
     pub fn write_result(&self, text: &str) -> Result<(), Failure> {
-        match self.write(text.as_bytes()) {
+        Self::end_result(self.write(text.as_bytes()))
+    }
+
+    /// Like [`Self::write_result`], for the `outcome` of several writes that end at the first error.
+    pub(crate) fn end_result(outcome: Result<(), Failure>) -> Result<(), Failure> {
+        match outcome {
             Err(Failure::ClosedPipe) => Ok(()),
             // For `wait`, exit code 1 would mean that the Job has failed.
             Err(Failure::Incomplete(message)) => Err(Failure::Usage(message)),

@@ -102,14 +102,15 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     explanation.add_cause(reason, message.unwrap_or_default());
     if reason == "MaxFailedIndexesExceeded" {
         let job = &snapshot.job;
-        let mut rest = ItemIndexes::from_job(job).unwrap_or_default();
+        let all = ItemIndexes::from_job(job).unwrap_or_default();
         // An item that was awaiting a retry is among the listed failures, but not in the status.
         let listed =
             snapshot.failures.iter().flat_map(|group| ItemIndexes::parse(&group.all_indexes));
-        for counted in listed.chain([ItemIndexes::completed(job), ItemIndexes::failed(job)]) {
-            rest = rest.difference(&counted);
-        }
-        if let rest @ 1.. = rest.len() {
+        let sets =
+            Vec::from_iter(listed.chain([ItemIndexes::completed(job), ItemIndexes::failed(job)]));
+        // Only the items that have run are visited, because the others can be billions.
+        let counted = ItemIndexes::from_iter(sets.iter().flat_map(ItemIndexes::iter));
+        if let rest @ 1.. = all.len() - counted.intersection(&all).len() {
             explanation
                 .notes
                 .push(format!("{} did not start or finish.", count(rest.into(), "item")));

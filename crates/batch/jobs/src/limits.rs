@@ -14,6 +14,15 @@ pub const SPOOL_MEMORY_BYTES: usize = 16 << 20;
 /// Maximum size of a file of items, and of a grid.
 pub const MAX_INPUT_BYTES: usize = 256 << 20;
 
+/// The most items of a command, from all its sources together.
+pub const MAX_ITEMS: usize = 10_000_000;
+
+/// The most columns of a table. Each becomes a variable of every item.
+pub const MAX_COLUMNS: usize = 2000;
+
+/// The most that a Job takes of its caller's variables, which is the size of a Secret.
+pub const MAX_VARIABLES_BYTES: usize = 1 << 20;
+
 /// The smallest `--memory`. Anything less is a missing unit, or `m` (milli) instead of `Mi`.
 pub const MIN_MEMORY_BYTES: i64 = 1 << 20;
 

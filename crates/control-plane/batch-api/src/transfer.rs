@@ -105,9 +105,10 @@ impl Transfer {
     /// Returns an item's values by their numbers. Those without a reference are empty.
     pub fn list_values(&self, index: u32, input: Option<&str>) -> Vec<String> {
         let last = self.references.last().copied().unwrap_or(0);
+        let find_value = Placeholder::bind(index, input);
         let evaluate = |(number, placeholder): (usize, Placeholder)| {
             let is_used = placeholder == Placeholder::Index || self.references.contains(&number);
-            is_used.then(|| placeholder.evaluate(index, input)).flatten().unwrap_or_default()
+            is_used.then(|| find_value(placeholder)).flatten().unwrap_or_default()
         };
         (0..=last).zip(iter_placeholders()).map(evaluate).collect()
     }

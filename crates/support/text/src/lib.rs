@@ -10,6 +10,9 @@ use std::{
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
+/// The largest file that [`read`] accepts, which is far more than a person writes.
+const MAX_FILE_BYTES: u64 = 16 << 20;
+
 /// Drops a byte order mark, and converts to UTF-8 if that mark selects UTF-16.
 pub fn decode(reader: impl Read) -> impl Read {
     DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(reader)
@@ -19,10 +22,14 @@ pub fn decode(reader: impl Read) -> impl Read {
 ///
 /// # Errors
 ///
-/// Fails if the file cannot be read. The error does not name it.
+/// Fails if the file cannot be read or is too large. The error does not name it.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    decode(File::open(path)?).read_to_end(&mut bytes)?;
+    decode(File::open(path)?).take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        let message = format!("it exceeds {} MiB; check its path", MAX_FILE_BYTES >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
     Ok(bytes)
 }
 

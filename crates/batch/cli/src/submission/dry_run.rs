@@ -54,11 +54,11 @@ fn print_commands(workload: &Workload, terminal: &Terminal) -> Result<(), Failur
         objects.clone().filter(|it| is_chunk(it)).map(decode).collect::<Result<_, _>>()?;
     let written = objects.filter_map(read_job).map(|job| (job, &chunks));
     let planned = workload.plan().map(|plan| (plan.job.clone(), &plan.inputs));
-    let mut print = |command: String| terminal.write_result(&format!("{command}\n"));
-    written.chain(planned).try_for_each(|(mut job, chunks)| {
+    let mut print = |command: String| terminal.write_line(&command);
+    Terminal::end_result(written.chain(planned).try_for_each(|(mut job, chunks)| {
         portability::restore(&mut job);
         preview::print_commands(&job, chunks, &mut print)
-    })
+    }))
 }
 
 /// Returns the objects for use elsewhere.

@@ -57,7 +57,7 @@ pub fn set_items(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
         || find_annotation(job, INDEXES_ANNOTATION).is_some()
         || find_inputs(job).is_some_and(|inputs| inputs.line_count() != items.len())
     {
-        set_annotation(job, INDEXES_ANNOTATION, items.to_string());
+        set_annotation(job, INDEXES_ANNOTATION, items.to_compact_string());
     }
     Ok(())
 }

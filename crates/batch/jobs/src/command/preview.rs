@@ -17,7 +17,7 @@ pub fn print_commands(
     print: &mut dyn FnMut(String) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let env = CommandSpec::from_job(job).unwrap_or_default().execution.env;
-    visit_commands(job, chunks, &mut |words, values| {
+    visit_commands(job, chunks, &list_items(job), &mut |words, values| {
         let mut others = values.to_vec();
         others.retain(|(name, _)| env.iter().all(|(own, _)| own != name));
         let command = format_command(words, &others);
@@ -36,10 +36,16 @@ pub fn print_commands(
     })
 }
 
-/// Passes each item's arguments, and the variables that hold its values, to `visit`.
+/// Returns the items of `job`. One that is not Indexed has a single command.
+pub(crate) fn list_items(job: &Job) -> ItemIndexes {
+    ItemIndexes::from_job(job).unwrap_or_else(|| ItemIndexes::from_count(1))
+}
+
+/// Passes the arguments of each of `items`, and the variables that hold its values, to `visit`.
 pub(crate) fn visit_commands(
     job: &Job,
     chunks: &[ConfigMap],
+    items: &ItemIndexes,
     visit: &mut impl FnMut(&[String], &[(&str, String)]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let container = main_container(job);
@@ -52,7 +58,6 @@ pub(crate) fn visit_commands(
     let (names, templates): (Vec<_>, Vec<_>) =
         templates.filter_map(|each| Some((each.name.as_str(), each.value.clone()?))).unzip();
     let inputs = find_inputs(job);
-    let items = ItemIndexes::from_job(job).unwrap_or_else(|| ItemIndexes::from_count(1));
     let mut chunk: Option<InputChunk> = None;
     for index in items.iter() {
         if let Some(inputs) = &inputs
@@ -67,10 +72,10 @@ pub(crate) fn visit_commands(
             let decoded = inputs.decode_chunk(number, object);
             chunk = Some(decoded.map_err(|error| Failure::usage(error.to_string()))?);
         }
-        let line = chunk.as_ref().and_then(|chunk| chunk.line(index));
+        let evaluate = Placeholder::bind(index, chunk.as_ref().and_then(|chunk| chunk.line(index)));
         let values = variables
             .iter()
-            .filter_map(|(name, placeholder)| Some((*name, placeholder.evaluate(index, line)?)));
+            .filter_map(|(name, placeholder)| Some((*name, evaluate(*placeholder)?)));
         let mut values = Vec::from_iter(values);
         if !templates.is_empty() {
             let filled = expand_words(&templates, &values);
@@ -82,9 +87,22 @@ pub(crate) fn visit_commands(
 }
 
 fn expand_words(words: &[String], values: &[(&str, String)]) -> Vec<String> {
-    let mut references = vec![("$$".to_owned(), "$".to_owned())];
-    references.extend(values.iter().map(|(name, value)| (format!("$({name})"), value.clone())));
-    words.iter().map(|word| replace_all(word, &references)).collect()
+    words.iter().map(|word| expand_word(word, values)).collect()
+}
+
+/// Replaces `$$` and each `$(NAME)` of `values`, as a node does.
+fn expand_word(mut word: &str, values: &[(&str, String)]) -> String {
+    let mut result = String::new();
+    while let Some((before, rest)) = word.split_once('$') {
+        let reference = rest.strip_prefix('(').and_then(|rest| rest.split_once(')'));
+        let found = reference.and_then(|(wanted, after)| {
+            Some((values.iter().find(|(name, _)| *name == wanted)?.1.as_str(), after))
+        });
+        let (value, after) = found.unwrap_or(("$", rest.strip_prefix('$').unwrap_or(rest)));
+        result.extend([before, value]);
+        word = after;
+    }
+    result + word
 }
 
 pub(crate) fn format_command(words: &[String], values: &[(&str, String)]) -> String {

@@ -32,6 +32,7 @@ use piecework_batch_api::{
     variables::has_unreadable_input,
 };
 use piecework_client::untyped::Failure;
+use piecework_explain::text::shorten;
 
 use super::{
     arguments::{describe_command, has_placeholder_for},
@@ -353,7 +354,9 @@ pub(crate) fn check_indexes(job: &Job, name: &str, items: &ItemIndexes) -> Resul
         _ if is_gang(job) => "is a gang, whose members only run together; remove --index".into(),
         None => "is not an Indexed Job; remove --index".into(),
         Some(all) => match items.iter().find(|index| !all.contains(*index)) {
-            Some(index) => format!("has no item {index}; choose from {all}"),
+            Some(index) => {
+                format!("has no item {index}; choose from {}", shorten(&all.to_string(), 200))
+            }
             None => return Ok(()),
         },
     };
@@ -366,10 +369,10 @@ pub(crate) fn check_indexes(job: &Job, name: &str, items: &ItemIndexes) -> Resul
 ///
 /// Fails if they do not fit into an annotation.
 pub fn narrow(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
-    if items.to_string().len() > MAX_INDEXES_BYTES {
+    if items.to_compact_string().len() > MAX_INDEXES_BYTES {
         return Err(Failure::usage(format!(
-            "the {} items to run are too scattered for one Job; keep the input in the same order, \
-             or run a part of them with `piecework rerun --index`",
+            "the {} items to run are too scattered for one Job; take a million at a time: with \
+             --resume, extend the input in steps, and with `piecework rerun`, pass --index",
             items.len()
         )));
     }

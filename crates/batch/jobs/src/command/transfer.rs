@@ -124,7 +124,7 @@ fn divide_into_batches(job: &mut Job) {
     let Some(items) = ItemIndexes::from_job(job).filter(|items| size > 1 && items.len() > 1) else {
         return;
     };
-    set_annotation(job, INDEXES_ANNOTATION, items.to_string());
+    set_annotation(job, INDEXES_ANNOTATION, items.to_compact_string());
     let spec = job_spec_mut(job);
     spec.completions = Some(items.len().div_ceil(size).cast_signed());
     spec.max_failed_indexes = spec.max_failed_indexes.min(spec.completions);

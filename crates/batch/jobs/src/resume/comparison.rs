@@ -1,6 +1,6 @@
 //! Compares the results that a new run would keep with what its own items will get.
 
-use std::{collections::HashMap, path::PathBuf};
+use std::path::PathBuf;
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::items::ItemIndexes;
@@ -12,7 +12,7 @@ use piecework_explain::text::count;
 
 use super::{
     Resumption, commands,
-    files::{LocalFiles, Naming},
+    files::{LocalFiles, NamedFiles},
     uploads::{self, UploadUse},
     warn,
 };
@@ -30,7 +30,7 @@ pub(super) struct Comparison<'a> {
     survey: &'a Survey,
     kept: &'a ItemIndexes,
     /// The paths that the items of the new Job name. `None` if this process cannot see their files.
-    named: Option<&'a HashMap<PathBuf, Naming>>,
+    named: Option<&'a NamedFiles<'a>>,
     pub changes: Changes,
     /// Whether the user has typed a new command for some items, which decides about the others.
     pub accepts_command: bool,
@@ -41,7 +41,7 @@ impl<'a> Comparison<'a> {
         sweep: &'a Sweep,
         survey: &'a Survey,
         kept: &'a ItemIndexes,
-        named: Option<&'a HashMap<PathBuf, Naming>>,
+        named: Option<&'a NamedFiles<'a>>,
     ) -> Self {
         Self { sweep, survey, kept, named, changes: Changes::default(), accepts_command: false }
     }
@@ -63,7 +63,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares the files outside the upload with what the items have recorded. Blocks.
-    fn compare_files(&mut self, files: &LocalFiles) {
+    fn compare_files(&mut self, files: &LocalFiles) -> Result<(), Failure> {
         let mut recorded = self.kept.clone();
         for (part, _) in self.survey.iter() {
             if Context::from_job(&part.run.job).is_none() {
@@ -72,20 +72,20 @@ impl<'a> Comparison<'a> {
                 recorded = recorded.difference(&own);
             }
         }
-        let emptied = files.compare(self.survey, &recorded, &mut self.changes);
+        let emptied = files.compare(self.survey, &recorded, &mut self.changes)?;
         warn(&self.sweep.reader.client, &emptied, |paths| {
             format!(
                 "what finished items wrote to {paths} is gone, and they will not write it again"
             )
         });
+        Ok(())
     }
 
     /// Compares the snapshots that the items have used with `upload`. `context` is the new Job's.
     async fn compare_upload(&mut self, upload: &Upload, context: &Context) -> Result<(), Failure> {
         let Self { sweep, survey, named, .. } = *self;
-        let unknown = HashMap::new();
         let lists = context.lists.iter().map(PathBuf::from).collect();
-        let upload = UploadUse { upload, named: named.unwrap_or(&unknown), lists, survey };
+        let upload = UploadUse { upload, named, lists, survey };
         let store = open_retrying_store(&sweep.reader.client, &sweep.reader.namespace).await?;
         for (earlier, own) in self.divide() {
             uploads::compare(&*store, &upload, earlier, &own, &mut self.changes).await?;
@@ -125,7 +125,7 @@ impl<'a> Comparison<'a> {
         let files = named.map(|named| LocalFiles::new(sweep, named, job));
         match &files {
             _ if kept.is_empty() => {}
-            Some(files) => self.compare_files(files),
+            Some(files) => self.compare_files(files)?,
             None => verdict::files::compare_records(sweep, survey, kept, &mut self.changes),
         }
         if let Some(upload) = &run.upload {

@@ -5,6 +5,7 @@ use std::{
     ffi::OsStr,
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
@@ -17,12 +18,17 @@ use piecework_client::untyped::Failure;
 use piecework_snapshot::named_files::{FileState, Role, is_stable, list_paths};
 
 use crate::{
-    command::{caller::Caller, host::runs_as, passed_variables, preview::visit_commands},
+    command::{
+        caller::Caller,
+        host::runs_as,
+        passed_variables,
+        preview::{list_items, visit_commands},
+    },
     object::{
         access::{find_annotation, main_container},
         fields::{unescape, uses_host},
     },
-    sweep::{ItemList, Survey, Sweep, SweepRun},
+    sweep::{Survey, Sweep, SweepRun},
     verdict::{
         changes::Changes,
         context::list_own_outputs,
@@ -40,11 +46,59 @@ pub(super) struct Naming {
     is_named_by_all: bool,
 }
 
-/// Returns the paths that the items of `job` name, as they are on this machine. `job` must have all
-/// `items`, whose lines are in `inputs`. Those in an upload lead to the original. Blocks.
+/// The paths that the items of a Job name. Items without a result are searched only on demand, so
+/// that a large Job starts at once.
+pub(super) struct NamedFiles<'a> {
+    job: Job,
+    inputs: &'a [ConfigMap],
+    caller: Option<&'a Caller>,
+    /// Those of the kept items and of one other, which shows most paths that not all items name.
+    kept: HashMap<PathBuf, Naming>,
+    all: OnceLock<HashMap<PathBuf, Naming>>,
+}
+
+impl<'a> NamedFiles<'a> {
+    /// `job` must have all items, whose lines are in `inputs`. Blocks.
+    pub fn new(
+        job: &Job,
+        kept: &ItemIndexes,
+        inputs: &'a [ConfigMap],
+        caller: Option<&'a Caller>,
+    ) -> Result<Self, Failure> {
+        let all = list_items(job);
+        let other = all.iter().find(|index| !kept.contains(*index));
+        let items = ItemIndexes::from_iter(kept.intersection(&all).iter().chain(other));
+        let kept = list_named(job, &items, inputs, caller)?;
+        Ok(Self { job: job.clone(), inputs, caller, kept, all: OnceLock::new() })
+    }
+
+    /// Returns the paths of all items. Blocks.
+    pub fn list_all(&self) -> Result<&HashMap<PathBuf, Naming>, Failure> {
+        if let Some(all) = self.all.get() {
+            return Ok(all);
+        }
+        let all = list_named(&self.job, &list_items(&self.job), self.inputs, self.caller)?;
+        Ok(self.all.get_or_init(|| all))
+    }
+
+    /// Returns how `path` is named, exactly enough for a [`NamedFile`] with these `sightings`.
+    fn find(&self, path: &Path, sightings: &[Sighting]) -> Result<Option<&Naming>, Failure> {
+        let naming = self.kept.get(path);
+        let all = || sightings.iter().map(|each| &each.observation);
+        let is_input = all().all(|it| it.before == it.after);
+        let is_output = all().all(|it| it.role == Role::Write || it.before == FileState::Missing)
+            && naming.is_none_or(|naming| !naming.is_named_by_all);
+        // Who else names a file matters only for logs and for changes in place.
+        let is_clear = (is_input || is_output) && all().all(|it| it.role != Role::Append);
+        Ok(if is_clear { naming } else { self.list_all()?.get(path) })
+    }
+}
+
+/// Returns the paths that `items` of `job` name, as they are on this machine. Those in an upload
+/// lead to the original. Blocks.
 pub(super) fn list_named(
     job: &Job,
-    items: &ItemList,
+    items: &ItemIndexes,
     inputs: &[ConfigMap],
     caller: Option<&Caller>,
 ) -> Result<HashMap<PathBuf, Naming>, Failure> {
@@ -61,8 +115,8 @@ pub(super) fn list_named(
         None => Some(inherited?.get(OsStr::new(name))?.as_bytes()),
     };
     let mut words = HashMap::<PathBuf, Naming>::new();
-    let mut indexes = items.indexes.iter();
-    visit_commands(job, inputs, &mut |arguments, values| {
+    let mut indexes = items.iter();
+    visit_commands(job, inputs, items, &mut |arguments, values| {
         let arguments = Vec::from_iter(arguments.iter().map(|text| raw_bytes::restore(text)));
         let values =
             Vec::from_iter(values.iter().map(|(name, text)| (*name, raw_bytes::restore(text))));
@@ -95,7 +149,7 @@ pub(super) fn list_named(
         naming.items.extend(found.items);
         naming.items.sort();
         naming.items.dedup();
-        naming.is_named_by_all = naming.items.len() == items.indexes.len() as usize;
+        naming.is_named_by_all = naming.items.len() == items.len() as usize;
         naming.role = naming.role.max(found.role);
     }
     Ok(named)
@@ -104,14 +158,14 @@ pub(super) fn list_named(
 /// The files on this machine that the items of a new Job name.
 pub(super) struct LocalFiles<'a> {
     sweep: &'a Sweep,
-    named: &'a HashMap<PathBuf, Naming>,
+    named: &'a NamedFiles<'a>,
     /// The directory of the upload, which is compared as a whole.
     upload: Option<&'a Path>,
     outputs: Vec<PathBuf>,
 }
 
 impl<'a> LocalFiles<'a> {
-    pub fn new(sweep: &'a Sweep, named: &'a HashMap<PathBuf, Naming>, job: &'a Job) -> Self {
+    pub fn new(sweep: &'a Sweep, named: &'a NamedFiles<'a>, job: &'a Job) -> Self {
         let upload = find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION).map(Path::new);
         Self { sweep, named, upload, outputs: list_own_outputs().map(PathBuf::from).collect() }
     }
@@ -122,7 +176,7 @@ impl<'a> LocalFiles<'a> {
 
     /// Iterates over the files outside the upload whose role passes `filter`.
     fn select(&self, filter: fn(Role) -> bool) -> impl Iterator<Item = (&PathBuf, &Naming)> {
-        self.named.iter().filter(move |(path, naming)| {
+        self.named.kept.iter().filter(move |(path, naming)| {
             filter(naming.role) && !self.upload.is_some_and(|directory| path.starts_with(directory))
         })
     }
@@ -133,7 +187,7 @@ impl<'a> LocalFiles<'a> {
         survey: &Survey,
         done: &ItemIndexes,
         changes: &mut Changes,
-    ) -> Vec<String> {
+    ) -> Result<Vec<String>, Failure> {
         let (files, overflowed) = collect_sightings(survey, done);
         for (part, _) in survey.iter() {
             let own = part.indexes.intersection(&overflowed);
@@ -144,7 +198,8 @@ impl<'a> LocalFiles<'a> {
         let unnamed = Naming::default();
         let mut emptied = Vec::new();
         for (path, sightings) in &files {
-            let Naming { items, is_named_by_all, .. } = self.named.get(path).unwrap_or(&unnamed);
+            let Naming { items, is_named_by_all, .. } =
+                self.named.find(path, sightings)?.unwrap_or(&unnamed);
             let file = NamedFile::new(path, sightings, items.len(), *is_named_by_all);
             let Some(file) = file else { continue };
             let newest = &file.sightings[0].observation;
@@ -184,7 +239,7 @@ impl<'a> LocalFiles<'a> {
                 changes.add(format!("{} is new", show(self.sweep, path)), evidence, unaware);
             }
         }
-        emptied
+        Ok(emptied)
     }
 
     /// Like [`Self::compare`], for a run of an earlier release that has not recorded its files. Only

@@ -26,7 +26,11 @@ use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::{count, format_list, neutralize};
 
 pub(crate) use self::rerun::review_rerun;
-use self::{comparison::Comparison, files::Naming, uploads::Collected};
+use self::{
+    comparison::Comparison,
+    files::{NamedFiles, Naming, list_named},
+    uploads::Collected,
+};
 use crate::{
     command::{
         sources::Source,
@@ -92,7 +96,6 @@ pub async fn plan(
         return Err(refuse(&name, transfer::REQUIREMENT));
     }
     let mut items = ItemList::from_inputs(job, command.inputs);
-    let named = files::list_named(job, &items, command.inputs, request.caller.as_ref())?;
     let sweep = loop {
         if let Some(caller) = &request.caller {
             record(client, &request.namespace, job, caller).await?;
@@ -113,6 +116,7 @@ pub async fn plan(
         if !is_active && !sweep.is_stopping().await? {
             break sweep;
         } else if request.detach {
+            let named = list_named(job, &items.indexes, command.inputs, request.caller.as_ref())?;
             let is_same = command.policy.is_none()
                 && commands::compare(&sweep.newest.job, job).is_empty()
                 && !has_newer_files(&sweep.newest.job, &named, command.upload.as_deref());
@@ -129,7 +133,7 @@ pub async fn plan(
     sweep.ensure_finished().await?;
     let [before, now] = [&sweep.newest.job, job].map(describe_parameters);
     let (remainder, replaceable) = match command.policy {
-        _ if before == now => select(&sweep, request, &mut command, &named, &mut items).await?,
+        _ if before == now => select(&sweep, request, &mut command, &mut items).await?,
         Some(StalePolicy::Rerun) => Default::default(),
         _ => {
             let problem = format!(
@@ -152,7 +156,6 @@ async fn select(
     sweep: &Sweep,
     request: &SubmitRequest,
     command: &mut Resumption<'_>,
-    named: &HashMap<PathBuf, Naming>,
     items: &mut ItemList,
 ) -> Result<(Remainder, Vec<PathBuf>), Failure> {
     let client = &sweep.reader.client;
@@ -166,7 +169,8 @@ async fn select(
     let done = survey.whole.difference(&ItemIndexes::from_iter(damaged));
     let lost = survey.succeeded.difference(&done);
 
-    let mut comparison = Comparison::new(sweep, &survey, &done, Some(named));
+    let named = NamedFiles::new(command.job, &done, command.inputs, request.caller.as_ref())?;
+    let mut comparison = Comparison::new(sweep, &survey, &done, Some(&named));
     if !done.is_empty() {
         let image = CurrentImage::find(client, request, command.job).await?;
         comparison.compare_image(image, command.job);

@@ -8,7 +8,7 @@ use piecework_batch_api::{
 use piecework_client::untyped::Failure;
 use serde_json::Value;
 
-use super::{Resumption, comparison::Comparison, files, hide_downloads, settings};
+use super::{Resumption, comparison::Comparison, files::NamedFiles, hide_downloads, settings};
 use crate::{
     command::{
         rerun::{is_gang, runs_items_separately},
@@ -59,14 +59,11 @@ pub(crate) async fn review_rerun(
         let directory = sweep.newest.directory().map(PathBuf::from);
         FileView::from_job(&job).is_visible() && directory.is_none_or(|path| path.exists())
     });
-    let mut named = None;
-    if let Some(caller) = caller
-        && (CommandSpec::from_job(newest).is_ok() || rerun.upload.is_some())
-    {
+    let owner = caller.filter(|_| CommandSpec::from_job(newest).is_ok() || rerun.upload.is_some());
+    if let Some(caller) = owner {
         if let Some(directory) = find_annotation(rerun.job, UPLOAD_DIRECTORY_ANNOTATION) {
             anchor_program(directory.as_ref(), &mut job);
         }
-        named = Some(files::list_named(&job, &items, rerun.inputs, Some(caller))?);
         record(client, &request.namespace, &mut job, caller).await?;
     }
     let mut survey = sweep.survey(&mut job, &mut items, true).await?;
@@ -85,6 +82,7 @@ pub(crate) async fn review_rerun(
     if rerun.upload.is_some() || (replaces_files && caller.is_some()) {
         collected = Some(hide_downloads(sweep, &survey, &mut rerun).await?);
     }
+    let named = owner.map(|_| NamedFiles::new(&job, &kept, rerun.inputs, owner)).transpose()?;
     let mut comparison = Comparison::new(sweep, &survey, &kept, named.as_ref());
     let [old, new] =
         [newest, &job].map(|job| CommandSpec::from_job(job).unwrap_or_default().command);

@@ -18,7 +18,7 @@ use piecework_snapshot::{
     relocation::Relocation,
 };
 
-use super::files::Naming;
+use super::files::{NamedFiles, Naming};
 use crate::{
     command::files::{read_patterns, read_relocation, write_relocation},
     limits::MAX_CONCURRENT_DOWNLOADS,
@@ -151,7 +151,7 @@ impl Collected {
 /// Tells which results the files of a new upload affect.
 pub(super) struct UploadUse<'a> {
     pub upload: &'a Upload,
-    pub named: &'a HashMap<PathBuf, Naming>,
+    pub named: Option<&'a NamedFiles<'a>>,
     /// The files that hold the items. One that no item names is no input.
     pub lists: Vec<PathBuf>,
     pub survey: &'a Survey,
@@ -179,6 +179,31 @@ pub(super) async fn compare(
     let equal = equal.map_err(describe_error)?;
     let newest = survey.iter().next().map_or(earlier, |(part, _)| &part.run.job);
     let newest = load_upload(store, newest).await?.unwrap_or_default();
+    let mut changed = Vec::new();
+    let entries = snapshot.entries().iter().chain(upload.selection().entries());
+    let files = entries.filter(|entry| entry.kind != Kind::Directory);
+    for path in BTreeSet::from_iter(files.map(|entry| &entry.path)) {
+        let verb = match (snapshot.find(path), upload.selection().find(path)) {
+            (None, _) => "is new in the upload",
+            (_, None) => "has left the upload",
+            (Some(old), Some(new)) => match old.kind {
+                Kind::Link(_) if old.kind == new.kind => continue,
+                Kind::File(_) if is_small(old) && equal.contains(path) => continue,
+                Kind::File(_)
+                    if !is_small(old) && (old.size(), old.mtime) == (new.size(), new.mtime) =>
+                {
+                    continue;
+                }
+                _ => "has changed",
+            },
+        };
+        changed.push((path, verb));
+    }
+    if changed.is_empty() {
+        return Ok(());
+    }
+    let unknown = HashMap::new();
+    let named = named.map(NamedFiles::list_all).transpose()?.unwrap_or(&unknown);
     let globs = LazyCell::new(|| {
         let words =
             named.keys().filter_map(|path| path.strip_prefix(upload.directory()).ok()?.to_str());
@@ -202,23 +227,7 @@ pub(super) async fn compare(
         }
         found
     });
-    let entries = snapshot.entries().iter().chain(upload.selection().entries());
-    let files = entries.filter(|entry| entry.kind != Kind::Directory);
-    for path in BTreeSet::from_iter(files.map(|entry| &entry.path)) {
-        let verb = match (snapshot.find(path), upload.selection().find(path)) {
-            (None, _) => "is new in the upload",
-            (_, None) => "has left the upload",
-            (Some(old), Some(new)) => match old.kind {
-                Kind::Link(_) if old.kind == new.kind => continue,
-                Kind::File(_) if is_small(old) && equal.contains(path) => continue,
-                Kind::File(_)
-                    if !is_small(old) && (old.size(), old.mtime) == (new.size(), new.mtime) =>
-                {
-                    continue;
-                }
-                _ => "has changed",
-            },
-        };
+    for (path, verb) in changed {
         let local = upload.directory().join(path);
         // An earlier resume has judged what is in the newest upload, even if it was interrupted.
         let stamp = |entry: &Entry| (entry.size(), entry.mtime);

@@ -20,6 +20,7 @@ use crate::{
         host::{self, SecretData},
         notice, passed_variables, transfer,
     },
+    limits::MAX_VARIABLES_BYTES,
     object::fields::{find_inputs, uses_host},
     results::source::{Patience, Reconnect},
 };
@@ -142,6 +143,13 @@ pub(super) async fn create_secret(
     data: SecretData,
     created: &mut Vec<CreatedInput>,
 ) -> Result<String, Failure> {
+    if data.values().map(|value| value.0.len()).sum::<usize>() > MAX_VARIABLES_BYTES {
+        return Err(Failure::usage(format!(
+            "the variables that this Job takes from your shell exceed {} MiB; unset the largest, \
+             and pass their contents in files",
+            MAX_VARIABLES_BYTES >> 20
+        )));
+    }
     let namespace = job.metadata.namespace.clone().unwrap_or_default();
     let collection = namespace_path::<Secret>(&namespace);
     let prefix = variables::format_secret_prefix(job.metadata.name.as_deref().unwrap_or("job"));

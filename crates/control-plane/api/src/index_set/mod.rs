@@ -2,6 +2,7 @@
 //!
 //! [`CompletionIndexes`] restricts it to the format of the Job API, which has no steps.
 
+mod bitmap;
 mod completion;
 #[cfg(test)]
 mod completion_tests;
@@ -62,13 +63,20 @@ struct StepRange {
 }
 
 impl IndexSet {
-    /// Parses comma-separated `N`, `FIRST-LAST` and `FIRST-LAST:STEP` terms, in any order.
+    /// Parses comma-separated `N`, `FIRST-LAST` and `FIRST-LAST:STEP` terms, in any order, and
+    /// those of [`Self::to_compact_string`].
     ///
     /// # Errors
     ///
     /// Fails if `text` is empty, a term is invalid, or ranges of a large set overlap.
     pub fn parse(text: &str) -> Result<Self, IndexesError> {
-        let mut ranges = text.split(',').map(StepRange::parse).collect::<Result<Vec<_>, _>>()?;
+        let mut ranges = Vec::new();
+        for term in text.split(',') {
+            match bitmap::parse(term) {
+                Some(indexes) => ranges.extend(indexes),
+                None => ranges.push(StepRange::parse(term)?),
+            }
+        }
         ranges.sort_unstable();
         let Some(pair) = ranges.windows(2).find(|pair| pair[0].last >= pair[1].first) else {
             return Ok(Self::from_ascending(ranges));

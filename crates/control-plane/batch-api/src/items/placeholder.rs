@@ -1,5 +1,7 @@
 //! The values that a command can take from its item, spelled as in GNU parallel.
 
+use std::cell::LazyCell;
+
 use super::{
     COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, parameters::decode_row,
 };
@@ -129,14 +131,21 @@ impl Placeholder {
     /// Returns the value for an item, or `None` if it needs an input line and there is none.
     /// A column that the line lacks is empty.
     pub fn evaluate(self, index: u32, input: Option<&str>) -> Option<String> {
-        Some(match self {
-            Self::Index => index.to_string(),
-            Self::Line(part) => part.extract(input?).to_owned(),
-            Self::Column(column, part) => {
-                let row = decode_row(input?).unwrap_or_default();
-                row.get(column).map_or("", |value| part.extract(value)).to_owned()
-            }
-        })
+        Self::bind(index, input)(self)
+    }
+
+    /// Returns [`Self::evaluate`] for one item. Its line is decoded once for all columns.
+    pub fn bind(index: u32, input: Option<&str>) -> impl Fn(Self) -> Option<String> {
+        let row = LazyCell::new(move || input.map(|line| decode_row(line).unwrap_or_default()));
+        move |placeholder| {
+            Some(match placeholder {
+                Self::Index => index.to_string(),
+                Self::Line(part) => part.extract(input?).to_owned(),
+                Self::Column(column, part) => {
+                    row.as_ref()?.get(column).map_or("", |value| part.extract(value)).to_owned()
+                }
+            })
+        }
     }
 }
 

@@ -40,9 +40,10 @@ pub(crate) fn assign(
                 return None;
             }
         }
-        let annotations = placeholders.iter().filter_map(|placeholder| {
-            Some((placeholder.annotation(), placeholder.evaluate(index, input)?))
-        });
+        let evaluate = Placeholder::bind(index, input);
+        let annotations = placeholders
+            .iter()
+            .filter_map(|placeholder| Some((placeholder.annotation(), evaluate(*placeholder)?)));
         pod.metadata.annotations.get_or_insert_default().extend(annotations);
         Some(())
     };

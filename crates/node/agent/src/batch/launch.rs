@@ -368,8 +368,8 @@ fn add_items(
     spec.args = build_arguments(&container, &image.config, &env.expandable)?;
     spec.env = env.variables;
     let items = assignment.items().map(|item| {
-        let evaluate = |placeholder: &Placeholder| placeholder.evaluate(item.index, item.input);
-        let values = placeholders.iter().filter_map(evaluate).collect();
+        let evaluate = Placeholder::bind(item.index, item.input);
+        let values = placeholders.iter().copied().filter_map(evaluate).collect();
         PlannedItem { index: item.index, input: item.input.map(str::to_owned), values }
     });
     plan.items = items.collect();

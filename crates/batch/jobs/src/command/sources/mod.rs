@@ -18,7 +18,7 @@ use piecework_client::untyped::Failure;
 
 use self::parse::{InputError, parse_list, parse_table};
 use super::line::Argument;
-use crate::limits::MAX_INPUT_BYTES;
+use crate::limits::{MAX_INPUT_BYTES, MAX_ITEMS};
 
 /// The quotes and the comma around a value in an input line.
 const VALUE_OVERHEAD_BYTES: usize = 3;
@@ -59,6 +59,15 @@ impl Source {
         match self {
             Self::Lines { file, .. } | Self::Rows { file, .. } => Some(file),
             Self::Array(_) | Self::Values { .. } => None,
+        }
+    }
+
+    /// Returns the number of items, unless they are in a file.
+    fn count_items(&self) -> Option<usize> {
+        match self {
+            Self::Array(indexes) => Some(indexes.len() as usize),
+            Self::Values { values, .. } => Some(values.len()),
+            Self::Lines { .. } | Self::Rows { .. } => None,
         }
     }
 
@@ -215,6 +224,7 @@ impl Grid {
         sources: &[Source],
         read: &dyn Fn(&str) -> io::Result<Vec<u8>>,
     ) -> Result<Option<Self>, Failure> {
+        check_count(sources, sources.iter().filter_map(Source::count_items))?;
         if matches!(sources, [] | [Source::Array(_)]) {
             return Ok(None);
         }
@@ -225,6 +235,7 @@ impl Grid {
         }
         let tables = sources.iter().map(|source| load_table(source, read));
         let grid = Self { tables: tables.collect::<Result<_, _>>()? };
+        check_count(sources, grid.tables.iter().map(Table::count_rows))?;
         let names = grid.list_names();
         if let Some(number) = (0..names.len()).find(|n| names[..*n].contains(&names[*n])) {
             let name = &names[number];
@@ -395,6 +406,15 @@ pub fn read_file(file: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Fails if sources with these `counts` of items have too many combinations.
+fn check_count(sources: &[Source], counts: impl Iterator<Item = usize>) -> Result<(), Failure> {
+    if counts.fold(1, usize::saturating_mul) > MAX_ITEMS {
+        let flags = format_flags(sources);
+        return Err(Failure::usage(format!("{flags}: {}", InputError::TooManyItems)));
+    }
+    Ok(())
+}
+
 fn describe_excess(subject: &str) -> String {
     format!("{subject} exceeds {} MiB; split it into several Jobs", MAX_INPUT_BYTES >> 20)
 }
@@ -405,10 +425,6 @@ fn load_table(
 ) -> Result<Table, Failure> {
     match source {
         Source::Array(indexes) => {
-            let row_bytes = indexes.len().to_string().len() + VALUE_OVERHEAD_BYTES;
-            if indexes.len() as usize > MAX_INPUT_BYTES / row_bytes {
-                return Err(Failure::usage(describe_excess("the grid")));
-            }
             let mut table = Table::new([None]);
             indexes.iter().for_each(|index| table.push(index.to_string().as_bytes()));
             table.columns[0].class = ValueClass::Index;

@@ -11,6 +11,7 @@ use super::{
     Header, Table,
     rows::{Cell, Rows, StrayQuote, is_line_end, strip_mark},
 };
+use crate::limits::{MAX_COLUMNS, MAX_ITEMS};
 
 const SEPARATORS: &[u8] = b"\t,;";
 /// How much of a line a message shows.
@@ -31,6 +32,13 @@ pub(super) enum InputError {
          file's name"
     )]
     LongLine(u64),
+    #[error(
+        "there are more than {MAX_ITEMS} items; split them into several Jobs, or let each item do \
+         more of the work"
+    )]
+    TooManyItems,
+    #[error("{0} has more than {MAX_COLUMNS} columns; keep only those that the command needs")]
+    TooManyColumns(String),
     #[error("the table contains a NUL byte; save it as CSV in UTF-8")]
     NulInTable,
     #[error(
@@ -84,6 +92,9 @@ pub(super) fn parse_list(bytes: &[u8], is_null_separated: bool) -> Result<Table,
         if !content.is_empty() {
             table.push(line);
         }
+        if table.count_rows() > MAX_ITEMS {
+            return Err(InputError::TooManyItems);
+        }
     }
     Ok(table)
 }
@@ -133,6 +144,11 @@ fn read_rows(
     let separators = [separator];
     for row in Rows::new(bytes, &separators) {
         let row = row.map_err(|StrayQuote(offset)| InputError::StrayQuote(describe(offset)))?;
+        if row.cells.len() > MAX_COLUMNS {
+            return Err(InputError::TooManyColumns(describe(row.offset)));
+        } else if table.count_rows() == MAX_ITEMS {
+            return Err(InputError::TooManyItems);
+        }
         let is_header = first.is_none() && !is_headless;
         if separator == b'\t'
             && let Some(offset) = quotes.add(row.offset, &row.cells, is_header)

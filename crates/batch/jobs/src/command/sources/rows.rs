@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use crate::limits::MAX_COLUMNS;
+
 /// One value of a row, without its quotes and the spaces around it.
 pub(super) struct Cell<'a> {
     pub value: Cow<'a, [u8]>,
@@ -13,6 +15,7 @@ pub(super) struct Cell<'a> {
 pub(super) struct Row<'a> {
     /// Where it starts in the table, in bytes.
     pub offset: usize,
+    /// A row with too many keeps only one more than [`MAX_COLUMNS`].
     pub cells: Vec<Cell<'a>>,
 }
 
@@ -73,9 +76,10 @@ impl<'a> Iterator for Rows<'a> {
                     self.rest = &[];
                     return Some(Err(StrayQuote(offset)));
                 };
+                cells.truncate(MAX_COLUMNS);
                 cells.push(cell);
             }
-            if cells.iter().any(|cell| !cell.value.is_empty()) {
+            if cells.len() > MAX_COLUMNS || cells.iter().any(|cell| !cell.value.is_empty()) {
                 return Some(Ok(Row { offset, cells }));
             }
         }

@@ -7,6 +7,7 @@ mod git;
 mod globs;
 mod paths;
 mod python;
+mod repeats;
 #[cfg(test)]
 mod tests;
 
@@ -21,14 +22,14 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_client::untyped::Failure;
 use piecework_snapshot::{IGNORE_FILE, SkipReason, Skipped, relocation::Relocation};
 
-use self::paths::PathFinder;
+use self::{paths::PathFinder, repeats::Repeats};
 use crate::{
     command::{
         caller::Caller,
         files::read_relocation,
         host::runs_as,
         passed_variables,
-        preview::{format_command, replace_all, visit_commands},
+        preview::{format_command, list_items, replace_all, visit_commands},
     },
     object::{
         access::main_container,
@@ -46,6 +47,8 @@ const SCRIPT_EXTENSIONS: [&str; 14] =
     ["sh", "py", "R", "jl", "pl", "rb", "js", "mk", "yaml", "yml", "toml", "ini", "cfg", "conf"];
 const MAKEFILES: [&str; 3] = ["GNUmakefile", "makefile", "Makefile"];
 const MAX_SCRIPT_BYTES: u64 = 1 << 20;
+/// For up to this many items, searching each command costs less than listing directories.
+const FEW_ITEMS: u32 = 1000;
 
 /// The references of one Job.
 pub(super) struct References<'a> {
@@ -84,6 +87,7 @@ impl<'a> References<'a> {
                 mounts: mounts.map(|mount| mount.mount_path.as_str()).collect(),
                 relocation: read_relocation(job),
                 visited: BTreeSet::new(),
+                entered: vec!["/".into()],
             },
             is_host: uses_host(job),
             uses_git: false,
@@ -108,8 +112,41 @@ impl<'a> References<'a> {
                 references.add_variable("PATH", &program.to_string_lossy())?;
             }
         }
-        visit_commands(job, chunks, &mut |words, values| references.add_command(words, values))?;
+        let items = list_items(job);
+        let mut repeats = Repeats::default();
+        repeats.add_name(&directory.to_string_lossy());
+        variables.keys().for_each(|name| repeats.add_name(name));
+        visit_commands(job, chunks, &items, &mut |words, values| match items.len() {
+            ..=FEW_ITEMS => references.add_command(words, values).map(drop),
+            _ => references.add_unless_repeated(words, values, &mut repeats),
+        })?;
         Ok(references)
+    }
+
+    fn add_unless_repeated(
+        &mut self,
+        words: &[String],
+        values: &[(&str, String)],
+        repeats: &mut Repeats,
+    ) -> Result<(), Failure> {
+        // Quotes can stand between the digits of one name.
+        let mut command = format_command(words, values);
+        command.retain(|character| !matches!(character, '\'' | '"' | '\\'));
+        command.extend(values.iter().flat_map(|(_, value)| ["\n", value.as_str()]));
+        if repeats.contains(&command) {
+            return Ok(());
+        }
+        let parts = self.add_command(words, values)?;
+        // A glob also matches longer numbers, and names in other directories.
+        let is_numbered_glob = |part: &String| {
+            part.contains(['*', '?', '[']) && part.contains(|c: char| c.is_ascii_digit())
+        };
+        if !parts.iter().any(is_numbered_glob) {
+            let parents = parts.iter().flat_map(|part| Path::new(part).ancestors().skip(1));
+            self.finder.entered.extend(parents.map(|parent| self.finder.directory.join(parent)));
+            repeats.add(&command, std::mem::take(&mut self.finder.entered));
+        }
+        Ok(())
     }
 
     fn add_variable(&mut self, name: &str, value: &str) -> Result<(), Failure> {
@@ -148,21 +185,27 @@ impl<'a> References<'a> {
         Ok(())
     }
 
-    fn add_command(&mut self, words: &[String], values: &[(&str, String)]) -> Result<(), Failure> {
+    /// Returns the parts of the command that may be paths.
+    fn add_command(
+        &mut self,
+        words: &[String],
+        values: &[(&str, String)],
+    ) -> Result<Vec<String>, Failure> {
         words.iter().try_for_each(|word| self.reject_remote_path(word))?;
         let words = Vec::from_iter(words.iter().map(|word| self.relocate(None, word)));
         let values = values.iter().map(|(name, value)| (*name, self.relocate(Some(name), value)));
         let command = format_command(&words, &Vec::from_iter(values));
+        let mut parts = Vec::new();
         for word in shlex::split(&command).unwrap_or_else(|| vec![command.clone()]) {
             let value = word.split_once('=').map(|(_, value)| value);
-            for part in split(&word).chain(value).chain([word.as_str()]) {
-                if self.words.insert(part.into()) {
-                    self.matches.extend(globs::expand(self.finder.directory, part, &command));
-                }
-            }
+            parts.extend(split(&word).chain(value).chain([word.as_str()]).map(String::from));
+        }
+        for part in parts.iter().filter(|part| self.words.insert(String::clone(part))) {
+            self.matches.extend(globs::expand(self.finder.directory, part, &command));
         }
         self.uses_git |= git::is_used(&command);
-        self.check_script("the command", &command)
+        self.check_script("the command", &command)?;
+        Ok(parts)
     }
 
     /// `HOST:/project` is no local path for scp and rsync, but `lib:/project` is one in a list.

@@ -24,6 +24,8 @@ pub(super) struct PathFinder<'a> {
     pub relocation: Relocation,
     /// The canonical directories that any path has led through.
     pub visited: BTreeSet<PathBuf>,
+    /// The directories in which names have been looked up since this list was last emptied.
+    pub entered: Vec<PathBuf>,
 }
 
 impl PathFinder<'_> {
@@ -66,6 +68,7 @@ impl PathFinder<'_> {
         for parent in path.ancestors() {
             if !self.visited.contains(parent) && parent.is_dir() {
                 self.visited.insert(parent.to_owned());
+                self.entered.push(parent.to_owned());
             }
         }
     }

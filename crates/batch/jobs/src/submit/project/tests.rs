@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::*;
 use crate::{
-    command::{build::build, spec::CommandSpec},
+    command::{build::build, sources::Source, spec::CommandSpec},
     submit::upload::Upload,
 };
 
@@ -89,4 +89,54 @@ fn what_cannot_lead_to_the_copy_is_named() {
         let message = relocate(variable, script).unwrap_err();
         assert!(message.contains(expected), "{message}");
     }
+}
+
+/// Returns the existing paths that the items 1 to 5000 of `script` name in `%/p`, where `setup` has
+/// run, and the number of words that were searched.
+fn search_array(setup: &str, script: &str) -> Result<(String, usize), String> {
+    let temporary = tempfile::tempdir().unwrap();
+    let home = temporary.path().canonicalize().unwrap();
+    let setup = format!("mkdir p; cd p; {setup}");
+    assert!(
+        Command::new("sh").args(["-ec", &setup]).current_dir(&home).status().unwrap().success()
+    );
+    let directory = home.join("p");
+    let caller = Caller { directory: Some(directory.clone()), ..Caller::default() };
+    let spec = CommandSpec {
+        command: vec![script.replace('%', home.to_str().unwrap())],
+        sources: vec![Source::Array("1-5000".parse().unwrap())],
+        host: true,
+        shell: true,
+        upload: Some(directory.clone()),
+        ..CommandSpec::default()
+    };
+    let (_, job) = build(&spec, None, &caller, [0; 5]).unwrap();
+    let mut references =
+        References::find(&directory, &job, &[], None).map_err(|failure| failure.to_string())?;
+    let words = references.words.len();
+    let named = references.find_named_paths().unwrap();
+    Ok((Vec::from_iter(named.iter().filter_map(|path| path.to_str())).join(" "), words))
+}
+
+#[test]
+fn items_whose_numbers_name_nothing_are_searched_once() {
+    let (named, words) = search_array("touch f4000.txt", "cat f{}.txt").unwrap();
+    assert_eq!(named, "f4000.txt");
+    assert!(words < 500, "{words}");
+}
+
+#[test]
+fn one_item_among_many_still_names_its_file() {
+    for (setup, script, expected) in [
+        ("mkdir -p a/b; touch a/b/4321", "cat a/b/{}", "a/b/4321"),
+        ("mkdir 3210; touch 3210/x", "cat {}/x", "3210/x"),
+        ("touch v74321", r#"cat "v7{}""#, "v74321"),
+        ("touch 'a 4321'", r#"cat "a {}""#, "a 4321"),
+        ("mkdir a; touch a/f4321", "cat */f{}", "a/f4321"),
+        ("touch f43219", "cat f{}?", "f43219"),
+    ] {
+        assert_eq!(search_array(setup, script).unwrap().0, expected, "{script}");
+    }
+    let message = search_array("touch a; ln -s p/a ../4321", "cat %/{}").unwrap_err();
+    assert!(message.contains("leads to the original"), "{message}");
 }
