@@ -185,7 +185,7 @@ async fn check_and_run(
     let check = Check {
         options: &changes,
         command_line: &read_command_line(),
-        namespace: &request.submit.namespace,
+        namespace: &request.submit.namespace.clone(),
         is_standalone: check,
         is_strict: strict,
         blockers,
@@ -224,7 +224,7 @@ async fn check_and_run(
     let deferred = verdict?;
     if check.is_standalone {
         if let Some(connection) = connection {
-            return check_submission(connection, workload, request, &mut interrupts).await;
+            return check_submission(&check, connection, workload, request, &mut interrupts).await;
         }
         match deferred {
             0 => print_note("no blockers found"),
@@ -269,14 +269,20 @@ async fn validate(
 
 /// Applies `--check` to a running server. Its capacity is not checked, because others can change it.
 async fn check_submission(
+    check: &Check<'_>,
     connection: Connection,
     workload: Workload,
     request: RunRequest,
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<u8> {
-    let checking = submission::check(connection.client, workload, request);
-    unless_interrupted(checking, interrupts).await?;
-    print_note("no invalid objects found");
+    let checking = async {
+        let documents = submission::check(connection.client.clone(), workload, request).await?;
+        check.try_pods(&documents, connection.client, piecework_agent::preview::inspect_pod).await
+    };
+    match unless_interrupted(checking, interrupts).await? {
+        0 => print_note("no blockers found"),
+        _ => print_note("no blockers found, but the check is incomplete, as the warnings say"),
+    }
     Ok(COMPLETE)
 }
 
@@ -347,7 +353,7 @@ async fn check_and_submit(
     let check = Check {
         options: &Adaptations { overrides: fields.overrides, ..Adaptations::default() },
         command_line: &[],
-        namespace: &request.submit.namespace,
+        namespace: &request.submit.namespace.clone(),
         is_standalone: check,
         is_strict: false,
         blockers,
@@ -363,7 +369,7 @@ async fn check_and_submit(
     unless_interrupted(validate(&mut workload, &check, &connection, false), &mut interrupts)
         .await?;
     if check.is_standalone {
-        return check_submission(connection, workload, request, &mut interrupts).await;
+        return check_submission(&check, connection, workload, request, &mut interrupts).await;
     }
     let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
     let has_schedule = workload.has_schedule();

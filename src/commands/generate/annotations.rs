@@ -442,6 +442,10 @@ const INTERNAL: Section = Section {
             piecework_batch_api::attempts::LAST_RETRY_ANNOTATION,
             "Pod: it may wait for devices on which its item has not failed.",
         ),
+        (
+            piecework_batch_api::attempts::MAIN_CONTAINER_ANNOTATION,
+            "Pod: the container that runs its command or batch, unless that is `main`.",
+        ),
         ("piecework.dev/oom-next-memory", "Pod: the memory limits of a retry after an OOM kill."),
         (
             piecework_api::gang::MIN_COUNT_ANNOTATION,

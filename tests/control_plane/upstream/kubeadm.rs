@@ -18,6 +18,8 @@ use piecework_fixture::{
 };
 use serde_json::json;
 
+use super::injection;
+
 /// Disjoint from piecework's default, so that an agent which assumes the default fails.
 pub const SERVICE_CIDR: &str = "10.128.0.0/12";
 
@@ -41,7 +43,8 @@ impl ControlPlane {
         run_phase("certs all");
         run_phase("kubeconfig all --kubeconfig-dir=.");
         run_phase("control-plane all --dry-run");
-        let api_server = start_static_pod(directory, "kube-apiserver", &[]);
+        let api_server =
+            start_static_pod(directory, "kube-apiserver", &injection::API_SERVER_FLAGS);
         // Retries until the API server is up.
         run_phase("bootstrap-token --kubeconfig=super-admin.conf");
         let kubectl = Kubectl::with_kubeconfig(

@@ -10,6 +10,7 @@ mod credentials;
 mod cron_job_controller;
 mod custom_resources;
 mod difference;
+mod injection;
 mod job_controller;
 mod kubeadm;
 mod kubelet;
@@ -17,6 +18,7 @@ mod portable_jobs;
 mod responses;
 mod same_command;
 mod shared_bucket;
+mod target_check;
 mod updates;
 mod variants;
 mod watch;
@@ -47,15 +49,19 @@ pub fn list_trials() -> Vec<Trial> {
             Kubernetes::start,
             job_controller::compare,
         ),
+        trial("a check finds what blocks a Job there", Kubernetes::start, target_check::check),
         trial("workload rollouts match upstream", Kubernetes::start, workload_controllers::compare),
     ];
     let mut trials = Vec::from(trials);
     trials.push(guard(agent::trial(), &[Requirement::Root]));
     trials.push(guard(credentials::trial(), &[Requirement::Root, Requirement::Program("openssl")]));
     trials.push(kubelet_trial("commands run with nothing installed", portable_jobs::check));
+    trials.push(kubelet_trial("commands run with injected containers", injection::check_commands));
     let with_bucket = [
         kubelet_trial("results in a bucket outlast their Pods and Job", bucket_files::check),
         kubelet_trial("a bucket that refuses the keys stops the Job", credentials::check_bucket),
+        kubelet_trial("injected containers decide nothing", injection::check_items),
+        kubelet_trial("a bucket works with injected containers", injection::check_bucket),
         guard(same_command::trial(), kubelet::REQUIREMENTS),
     ];
     trials.extend(with_bucket.map(|trial| guard(trial, &[Bucket::REQUIREMENT])));

@@ -1,10 +1,13 @@
 //! Explains a Job by containers that have no result of their own: its init containers, those that
 //! keep its Pods open, and those of the service Pods beside it.
 
-use k8s_openapi::api::core::v1::{ContainerState, Pod};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{ContainerState, Pod},
+};
 use piecework_api::pod::{container_statuses, is_ready, phase};
 use piecework_batch_api::{
-    attempts::{AttemptPhase, PodAttempt, derive_attempts, find_unfinished_init},
+    attempts::{AttemptPhase, PodAttempt, derive_attempts, find_unfinished_init, is_injected},
     history::Attempt,
     sweep::find_manifests,
 };
@@ -98,26 +101,36 @@ impl ContainerExcerpt {
     }
 }
 
-/// Names the containers that still run in a Pod in which another one has exited for good.
-pub fn describe_open_pod(pod: &Pod) -> Option<String> {
+/// Names the containers that still run in a Pod of `job` in which one of its own has exited for good.
+pub fn describe_open_pod(job: &Job, pod: &Pod) -> Option<String> {
     let restarts_failures = pod.spec.as_ref()?.restart_policy.as_deref() != Some("Never");
     let statuses = pod.status.as_ref()?.container_statuses.as_ref()?;
-    let list = |is_wanted: &dyn Fn(&ContainerState) -> bool| {
+    let list = |are_injected: bool, is_wanted: &dyn Fn(&ContainerState) -> bool| {
         let wanted = statuses.iter().filter(|one| one.state.as_ref().is_some_and(is_wanted));
-        Vec::from_iter(wanted.map(|one| one.name.as_str())).join(", ")
+        let names = wanted.map(|one| one.name.as_str());
+        Vec::from_iter(names.filter(|name| is_injected(job, name) == are_injected)).join(", ")
     };
-    let running = list(&|state| state.running.is_some());
-    let exited = list(&|state| {
+    let exited = list(false, &|state| {
         state.terminated.as_ref().is_some_and(|exit| exit.exit_code == 0 || !restarts_failures)
     });
-    let is_open = !running.is_empty() && !exited.is_empty();
-    (is_open && pod.metadata.deletion_timestamp.is_none()).then(|| {
-        format!(
-            "container {running} keeps pod/{} open after {exited} has exited; if it never exits by \
-             itself, make it a sidecar: move it to initContainers, with restartPolicy: Always",
-            pod.metadata.name.as_deref().unwrap_or_default()
-        )
-    })
+    let [own, injected] = [false, true].map(|kind| list(kind, &|state| state.running.is_some()));
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    if exited.is_empty() || pod.metadata.deletion_timestamp.is_some() {
+        None
+    } else if !own.is_empty() {
+        Some(format!(
+            "container {own} keeps pod/{name} open after {exited} has exited; if it never exits by \
+             itself, make it a sidecar: move it to initContainers, with restartPolicy: Always"
+        ))
+    } else {
+        (!injected.is_empty()).then(|| {
+            format!(
+                "container {injected}, which the cluster has added, keeps pod/{name} open after \
+                 its work has ended, so the Job cannot finish; have the cluster add it as a native \
+                 sidecar, or opt out with --set job:spec.template.metadata.labels[KEY]=VALUE"
+            )
+        })
+    }
 }
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {

@@ -2,6 +2,7 @@
 
 use piecework_api::{custom_owner::CustomOwner, gang};
 use piecework_batch_api::{
+    attempts::is_injected,
     extensions::{
         DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions,
         intervention::{ITEMS_CANCELLED_BY_ANNOTATION, format_by},
@@ -256,7 +257,9 @@ pub fn format_item(item: &FailedItem) -> String {
 fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
     let mut details = Vec::from_iter(attempt.exit_code.map(|code| format!("exit code {code}")));
     let pod = snapshot.job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
-    if pod.is_some_and(|pod| pod.containers.len() > 1 || pod.init_containers.is_some()) {
+    if pod.is_some_and(|pod| pod.containers.len() > 1 || pod.init_containers.is_some())
+        || (attempt.exit_code.is_some() && is_injected(&snapshot.job, &attempt.container))
+    {
         details.push(format!("container {}", attempt.container));
     }
     match attempt.reason.as_str() {

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_batch_api::{
-    attempts::{ItemState, PodItems, derive_attempts, identify_pod, is_interrupted},
+    attempts::{ItemState, PodItems, derive_attempts, identify_pod, is_injected, is_interrupted},
     history::{Attempt, FailureGroup},
     items::ItemIndexes,
 };
@@ -18,7 +18,7 @@ pub fn group_pod_failures(job: &Job, pods: &[Pod]) -> Vec<FailureGroup> {
     let completed = ItemIndexes::completed(job);
     let unresolved = pods
         .iter()
-        .flat_map(list_failures)
+        .flat_map(|pod| list_failures(job, pod))
         .filter(|attempt| attempt.index.is_none_or(|index| !completed.contains(index)));
     let mut by_cause: BTreeMap<_, Vec<Attempt>> = BTreeMap::new();
     for attempt in unresolved {
@@ -42,8 +42,9 @@ fn build_group(attempts: Vec<Attempt>) -> Option<FailureGroup> {
 }
 
 /// The status of a batch names its failed items, but not their exit codes.
-fn list_failures(pod: &Pod) -> Vec<Attempt> {
-    let failure = find_failure(pod).filter(|_| !pods::has_succeeded(pod) && !is_interrupted(pod));
+fn list_failures(job: &Job, pod: &Pod) -> Vec<Attempt> {
+    let failure =
+        find_failure(job, pod).filter(|_| !pods::has_succeeded(pod) && !is_interrupted(pod));
     let Some(items) = PodItems::from_pod(pod) else { return Vec::from_iter(failure) };
     items.build_attempts(|state| match state {
         ItemState::Succeeded => None,
@@ -56,13 +57,14 @@ fn build_unknown_failure(pod: &Pod) -> Attempt {
     Attempt { reason: "Error".into(), failed: true, ..identify_pod(pod) }
 }
 
-fn find_failure(pod: &Pod) -> Option<Attempt> {
+fn find_failure(job: &Job, pod: &Pod) -> Option<Attempt> {
     let status = pod.status.as_ref()?;
     let attempts = derive_attempts(pod).into_iter().map(|found| found.attempt);
     let exits = Vec::from_iter(attempts.filter(|attempt| attempt.exit_code.is_some()));
-    let mut latest = exits.chunk_by(|a, b| a.container == b.container).filter_map(<[_]>::last);
+    let latest = exits.chunk_by(|a, b| a.container == b.container).filter_map(<[_]>::last);
     let attempt = latest
-        .find(|attempt| attempt.failed)
+        .filter(|attempt| attempt.failed)
+        .min_by_key(|attempt| is_injected(job, &attempt.container))
         .cloned()
         .or_else(|| (pods::phase(pod) == "Failed").then(|| build_unknown_failure(pod)))?;
     Some(Attempt {

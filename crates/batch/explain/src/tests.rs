@@ -102,6 +102,26 @@ fn names_the_container_that_keeps_a_pod_open() {
 }
 
 #[test]
+fn tells_an_injected_container_from_those_of_the_template() {
+    let build = |phase: &str, main: Value, proxy: Value| {
+        let mut pod = pod(phase, main);
+        pod["spec"]["containers"].as_array_mut().unwrap().insert(0, json!({"name": "proxy"}));
+        let proxy = json!({"name": "proxy", "state": proxy});
+        pod["status"]["containerStatuses"].as_array_mut().unwrap().insert(0, proxy);
+        let status = if phase == "Failed" { failed("BackoffLimitExceeded") } else { Value::Null };
+        let spec = json!({"template": {"spec": {"containers": [{"name": "c"}]}}});
+        json!({"spec": spec, "status": status, "pods": [pod]})
+    };
+    let running = || json!({"running": {}});
+    check(&[
+        (build("Running", exited(0), running()), "proxy, which the cluster has added, keeps pod/p"),
+        (build("Running", running(), exited(0)), "!keeps pod/p open"),
+        (build("Failed", exited(0), exited(7)), "exit code 7 in container proxy"),
+        (build("Failed", exited(3), exited(7)), "exit code 3"),
+    ]);
+}
+
+#[test]
 fn names_a_missing_storage_class() {
     let message = "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims.";
     let pod = json!({

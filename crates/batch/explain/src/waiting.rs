@@ -9,7 +9,7 @@ use piecework_api::{
     status::Status,
 };
 use piecework_batch_api::{
-    attempts::{PodItems, identify_pod},
+    attempts::{PodItems, find_main_container, identify_pod},
     extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION, read_priority},
     items::Parameters,
     sweep::Continuation,
@@ -59,7 +59,7 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     for pod in active().filter(|pod| node(pod).is_some()) {
         explain_startup(snapshot, pod, explanation);
     }
-    if let Some(message) = active().find_map(describe_open_pod) {
+    if let Some(message) = active().find_map(|pod| describe_open_pod(&snapshot.job, pod)) {
         explanation.add_cause("ContainerStillRunning", message);
     }
     retry::explain(snapshot, explanation);
@@ -99,8 +99,11 @@ fn note_running_items(snapshot: &JobSnapshot, explanation: &mut Explanation) {
             Some((index, item.input.map(str::to_owned)))
         }
         None => {
+            let main = find_main_container(pod)?;
+            let status = container_statuses(pod).find(|status| status.name == main.name);
+            let exit = status.and_then(|status| status.state.as_ref()?.terminated.as_ref());
             let attempt = identify_pod(pod);
-            Some((attempt.index?, attempt.input))
+            Some((attempt.index.filter(|_| exit.is_none())?, attempt.input))
         }
     }));
     items.sort();

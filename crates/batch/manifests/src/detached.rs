@@ -134,7 +134,7 @@ async fn create(
     let reporter = client.reporter();
     let mut submission = Submission::new(client, request).await?;
     let mut rollout = Rollout::default();
-    let stages = rollout.prepare(&mut submission, &mut manifests, false, reporter).await?;
+    let stages = rollout.prepare(&mut submission, &mut manifests, reporter).await?;
     if is_dry_run {
         reporter.report("The manifest is valid. Nothing was created.");
         return Ok(Vec::new());

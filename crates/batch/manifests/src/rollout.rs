@@ -57,7 +57,7 @@ pub struct Rollout {
 
 impl Rollout {
     /// Checks and completes the Jobs, of which the planned one becomes a document, and returns the
-    /// stages. `is_only_checked` is set if nothing will be created.
+    /// stages.
     ///
     /// # Errors
     ///
@@ -66,7 +66,6 @@ impl Rollout {
         &mut self,
         submission: &mut Submission<'_>,
         manifests: &mut Manifests,
-        is_only_checked: bool,
         reporter: &dyn Reporter,
     ) -> Result<Vec<Stage>, Failure> {
         let request = submission.request;
@@ -129,9 +128,17 @@ impl Rollout {
             submission.is_transient = is_webhook_starting;
         }
         submission.awaits_namespace = documents.iter().any(|each| each.kind() == "Namespace");
-        let needs_dry_run = documents.len() > 1 || is_only_checked;
+        let needs_dry_run = documents.len() > 1;
         submission.prepare(self.plans.values_mut(), needs_dry_run, reporter).await?;
         Ok(stages)
+    }
+
+    /// Replaces the Jobs among `documents` with what [`Self::prepare`] has made of them.
+    pub fn write_jobs(&self, documents: &mut [Document]) -> Result<(), Failure> {
+        for (index, plan) in &self.plans {
+            documents[*index].object = plan.encode()?;
+        }
+        Ok(())
     }
 
     /// Applies the objects of `stage`, waits for the services and creates the Jobs.

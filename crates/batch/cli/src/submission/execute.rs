@@ -54,7 +54,7 @@ pub async fn submit_and_follow(
         let print = |running: &Job| print_submitted(request, running, progress);
         workload.resume(&context.client, &request.submit, print).await?;
         let mut submission = Submission::new(&context.client, &request.submit).await?;
-        let stages = workload.prepare(&mut submission, &mut rollout, false, progress).await?;
+        let stages = workload.prepare(&mut submission, &mut rollout, progress).await?;
         Ok::<_, RunError>((stages, submission, workload.list_all_documents()?))
     };
     let (stages, mut submission, documents) =

@@ -496,7 +496,7 @@ impl JobFollower {
             self.report_interruption(index, pod, progress);
             let uid = pod.uid().unwrap_or_default();
             let since = self.open_pods.remove(&uid).map(|known| known.due);
-            if let Some(note) = describe_open_pod(pod) {
+            if let Some(note) = describe_open_pod(&self.jobs[index].job, pod) {
                 let due = since.unwrap_or_else(|| Instant::now() + OPEN_POD_DELAY);
                 self.open_pods.insert(uid, OpenPod { due, job: index, note });
             }

@@ -37,6 +37,7 @@ use piecework_jobs::{
     suggestion::suggest,
 };
 use piecework_manifests::{
+    document::Document,
     error::{COMPLETE, FAILED, INTERRUPTED, RunError},
     rollout::Rollout,
 };
@@ -169,6 +170,7 @@ pub(crate) async fn run_with_context(
 }
 
 /// Takes the steps of a submission to a running server up to the creation of its objects.
+/// Returns them, with the Jobs as they would be sent.
 ///
 /// # Errors
 ///
@@ -177,7 +179,7 @@ pub fn check(
     client: kube::Client,
     mut workload: Workload,
     request: RunRequest,
-) -> LocalBoxFuture<'static, Result<(), RunError>> {
+) -> LocalBoxFuture<'static, Result<Vec<Document>, RunError>> {
     Box::pin(async move {
         let terminal = Terminal::standard();
         let client =
@@ -187,7 +189,11 @@ pub fn check(
         request.detach |= !workload.has_job(reads_stdin);
         workload.resume(&client, &request, |_| {}).await?;
         let mut submission = Submission::new(&client, &request).await?;
-        workload.prepare(&mut submission, &mut Rollout::default(), true, &terminal).await?;
-        Ok(())
+        submission.is_only_checked = true;
+        let mut rollout = Rollout::default();
+        workload.prepare(&mut submission, &mut rollout, &terminal).await?;
+        let mut documents = workload.list_all_documents()?;
+        rollout.write_jobs(&mut documents)?;
+        Ok(documents)
     })
 }

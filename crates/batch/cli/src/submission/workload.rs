@@ -226,17 +226,14 @@ impl Workload {
         &mut self,
         submission: &mut Submission<'_>,
         rollout: &mut Rollout,
-        is_only_checked: bool,
         reporter: &dyn Reporter,
     ) -> Result<Vec<Stage>, Failure> {
         match self {
             Self::Command(plan) => {
-                submission.prepare([&mut **plan], is_only_checked, reporter).await?;
+                submission.prepare([&mut **plan], false, reporter).await?;
                 Ok(vec![Stage { jobs: vec![0], ..Stage::default() }])
             }
-            Self::Manifests(manifests) => {
-                rollout.prepare(submission, manifests, is_only_checked, reporter).await
-            }
+            Self::Manifests(manifests) => rollout.prepare(submission, manifests, reporter).await,
         }
     }
 }

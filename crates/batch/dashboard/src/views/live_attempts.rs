@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::has_terminated;
 use piecework_batch_api::{
-    attempts::{AttemptPhase, ItemState, PodItems, derive_attempts},
+    attempts::{AttemptPhase, ItemState, PodItems, derive_attempts, is_bystander},
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
 };
@@ -102,6 +102,7 @@ pub async fn sample_pods(
         .iter()
         .filter(|pod| owns(&job.run.job, pod))
         .flat_map(list_attempts)
+        .filter(|observed| !is_bystander(&job.run.job, &observed.attempt))
         .filter(|observed| filter.index.is_none() || observed.attempt.index == filter.index);
     Ok(PodSample {
         attempts: attempts.filter(|observed| observed.attempt.failed || !filter.failed).collect(),

@@ -12,6 +12,7 @@ use k8s_openapi::api::{
 use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::names;
 use piecework_batch_api::{
+    attempts::MAIN_CONTAINER,
     extensions, host_process,
     items::{
         COMPLETION_INDEX_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
@@ -355,7 +356,7 @@ fn build_container(
         None => host_process::IMAGE,
     };
     let mut container = Container {
-        name: "main".into(),
+        name: MAIN_CONTAINER.into(),
         image: Some(image.into()),
         image_pull_policy: Some("IfNotPresent".into()),
         ..Container::default()

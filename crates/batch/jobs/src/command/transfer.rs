@@ -88,12 +88,12 @@ pub(crate) fn wrap(job: &mut Job, image: &str, secret: &str) {
     if let Some(seconds) = pod_spec_mut(job).active_deadline_seconds.take() {
         set_annotation(job, ITEM_TIMEOUT_ANNOTATION, seconds.to_string());
     }
+    let interruption = build_interruption_rule(Some(main_container(job).name.clone()));
     let refusal = build_refusal_rule(job);
     // Only a Job whose items can safely restart has a failure policy. Others must not ignore an
     // interruption.
     if let Some(policy) = &mut job_spec_mut(job).pod_failure_policy {
-        policy.rules.push(build_interruption_rule());
-        policy.rules.push(refusal);
+        policy.rules.extend([interruption, refusal]);
     }
     let mut installer = build_installer(main_container(job), image);
     if needs_other_user(&installer, pod_spec(job)) {
@@ -145,8 +145,10 @@ pub(crate) fn remove(job: &mut Job) {
     }
     remove_annotations(job, &[BUCKET_ANNOTATION, ITEM_TIMEOUT_ANNOTATION]);
     let refusal = build_refusal_rule(job);
+    // The rule of a stored Job may name no container.
+    let rules = [Some(main_container(job).name.clone()), None].map(build_interruption_rule);
     if let Some(policy) = &mut job_spec_mut(job).pod_failure_policy {
-        policy.rules.retain(|rule| *rule != build_interruption_rule() && *rule != refusal);
+        policy.rules.retain(|rule| !rules.contains(rule) && *rule != refusal);
     }
     if uses_work_directory(job) {
         main_container_mut(job).working_dir = Some(WORK_DIRECTORY.into());
@@ -236,9 +238,10 @@ fn needs_other_user(container: &Container, pod: &PodSpec) -> bool {
 }
 
 /// Returns the rule by which an item that was stopped uses no retry, whoever deleted its Pod.
-fn build_interruption_rule() -> PodFailurePolicyRule {
+/// Without a name it would also match a sidecar, which is stopped after every item.
+fn build_interruption_rule(container_name: Option<String>) -> PodFailurePolicyRule {
     let codes = PodFailurePolicyOnExitCodesRequirement {
-        container_name: None,
+        container_name,
         operator: "In".into(),
         values: vec![INTERRUPTED_EXIT_CODE.into()],
     };
@@ -322,7 +325,12 @@ mod tests {
         assert_eq!(installer.security_context.as_ref().unwrap().run_as_user, Some(INSTALLER_UID));
         let violations = find_violations(Level::Restricted, &Value::Null, &pod);
         assert_eq!(format_violations(&violations), None);
-        remove(&mut job);
-        assert_eq!(job, original);
+        let mut stored = job.clone();
+        let rule = &mut job_spec_mut(&mut stored).pod_failure_policy.as_mut().unwrap().rules[0];
+        assert_eq!(rule.on_exit_codes.as_mut().unwrap().container_name.take().unwrap(), "main");
+        for mut job in [job, stored] {
+            remove(&mut job);
+            assert_eq!(job, original);
+        }
     }
 }

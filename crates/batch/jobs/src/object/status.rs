@@ -6,7 +6,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::pod::{condition, container_statuses, phase};
 use piecework_batch_api::{
-    attempts::is_command,
+    attempts::{find_main_container, is_command},
     history::JobOutcome,
     items::{ItemIndexes, steering::list_cancelled},
     launcher::reports_checksum,
@@ -70,7 +70,8 @@ pub fn is_parallel(job: &Job) -> bool {
 
 /// Returns the state of the container that runs a command Job's program.
 pub fn find_main_state(pod: &Pod) -> Option<&ContainerState> {
-    pod.status.as_ref()?.container_statuses.as_ref()?.first()?.state.as_ref()
+    let main = find_main_container(pod)?;
+    container_statuses(pod).find(|status| status.name == main.name)?.state.as_ref()
 }
 
 /// Returns whether a kubelet reports a command as successful although it was told to stop, and no

@@ -202,6 +202,9 @@ impl ResultReader {
             ItemOutcome::Pending => self.missing.add(index, "is missing: not finished yet"),
             ItemOutcome::Stopped => self.missing.add(index, "is missing: stopped"),
             ItemOutcome::Cancelled => self.missing.add(index, "is missing: cancelled"),
+            ItemOutcome::NotStarted if self.sweep.reader.history.is_none() => {
+                self.missing.add(index, "is missing: never started, or its Pod is gone");
+            }
             ItemOutcome::NotStarted => self.missing.add(index, "is missing: never started"),
         }
         Ok(Some(item))

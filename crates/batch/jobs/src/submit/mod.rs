@@ -3,6 +3,7 @@
 pub mod capacity;
 pub mod created;
 pub mod dependencies;
+mod dropped_fields;
 pub mod gang;
 pub mod gpus;
 mod host_nodes;

@@ -53,8 +53,16 @@ pub async fn check(
     let checking = async {
         host::resolve_program(&mut command, caller)?;
         let is_ephemeral = request.is_ephemeral_server;
-        preflight::check(client, &mut command, Some(caller), is_ephemeral, JobOrigin::Options, &[])
-            .await?;
+        preflight::check(
+            client,
+            &mut command,
+            Some(caller),
+            is_ephemeral,
+            JobOrigin::Options,
+            &[],
+            false,
+        )
+        .await?;
         let path =
             format!("{}?dryRun=All", namespace_path::<Job>(&job.namespace().unwrap_or_default()));
         client.post(&path, &encode(&command)?).await

@@ -60,6 +60,7 @@ pub async fn check(
     is_ephemeral_server: bool,
     origin: JobOrigin,
     sources: &[Source],
+    is_only_checked: bool,
 ) -> Result<Option<String>, Failure> {
     let is_piecework = client.is_piecework().await?;
     if is_piecework {
@@ -92,7 +93,8 @@ pub async fn check(
     {
         Cpus::Zero.apply(main_container_mut(job), 0);
     }
-    if let Some(plain) = portability::build_without_shell(job)
+    // The probe is a real Job.
+    if let Some(plain) = portability::build_without_shell(job).filter(|_| !is_only_checked)
         && shell_probe::lacks_shell(client, job).await
     {
         *job = plain;

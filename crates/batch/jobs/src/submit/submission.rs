@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     capacity,
     created::{self, CreatedJob, delete},
-    dependencies, gang,
+    dependencies, dropped_fields, gang,
     inputs::{self, CreatedInput},
     name_reuse, notice,
     plan::{JobOrigin, JobPlan},
@@ -41,7 +41,7 @@ use crate::{
     limits::{CLEANUP_TIMEOUT, WEBHOOK_POLL_INTERVAL},
     object::{
         authorship::find_other_user,
-        fields::{encode, reads_stdin},
+        fields::{encode, is_job, reads_stdin},
         requests::decode,
     },
     results::{
@@ -60,6 +60,8 @@ pub struct Submission<'a> {
     pub resources: Resources,
     /// Set if a Job's namespace may not exist until other objects have been created.
     pub awaits_namespace: bool,
+    /// Set if no Job may be created.
+    pub is_only_checked: bool,
     /// Says whether to repeat a creation that is still failing after this long.
     pub is_transient: fn(&Failure, Duration) -> bool,
     is_on_kubernetes: bool,
@@ -93,6 +95,7 @@ impl<'a> Submission<'a> {
             request,
             resources: Resources::discover(client).await?,
             awaits_namespace: false,
+            is_only_checked: false,
             is_transient: |_, _| false,
             is_on_kubernetes: !client.is_piecework().await?,
             history: HistoryClient::discover(client).await?,
@@ -134,6 +137,7 @@ impl<'a> Submission<'a> {
         needs_dry_run: bool,
         reporter: &dyn Reporter,
     ) -> Result<(), Failure> {
+        let needs_dry_run = needs_dry_run || self.is_only_checked;
         let mut jobs = Vec::new();
         for plan in plans {
             Box::pin(self.complete(plan, reporter)).await?;
@@ -190,8 +194,17 @@ impl<'a> Submission<'a> {
         let local = caller.filter(|caller| is_built || is_temporary || host::runs_as(job, caller));
         let key_owner = caller.filter(|_| !is_manifest);
         self.transfer = TransferSettings::load(client, job, key_owner, is_scheduled).await?;
-        if let Some(warning) =
-            preflight::check(client, job, local, is_temporary, plan.origin, &given.sources).await?
+        let sources = &given.sources;
+        if let Some(warning) = preflight::check(
+            client,
+            job,
+            local,
+            is_temporary,
+            plan.origin,
+            sources,
+            self.is_only_checked,
+        )
+        .await?
             && preflight::record_warning(request, &warning)
         {
             reporter.inform(&warning);
@@ -261,7 +274,11 @@ impl<'a> Submission<'a> {
         if let Some(times) = &plan.schedule {
             let cron_job = times.wrap(job)?;
             let storing = schedule::store(client, request, cron_job, &mut self.inputs, reporter);
-            self.cron_job = Some(Box::pin(storing).await?);
+            let stored = self.cron_job.insert(Box::pin(storing).await?);
+            if self.is_on_kubernetes {
+                let template = &encode(&*stored)?["spec"]["jobTemplate"];
+                dropped_fields::report(client, &encode(&*job)?, template);
+            }
             return Ok(());
         }
         let mut object = plan.encode()?;
@@ -316,7 +333,8 @@ impl<'a> Submission<'a> {
         if plan.origin == JobOrigin::Options {
             capacity::choose_parallelism(self.client, &mut plan.job).await?;
         }
-        self.prepare([&mut plan], is_dry_run, reporter).await?;
+        self.is_only_checked = is_dry_run;
+        self.prepare([&mut plan], false, reporter).await?;
         if is_dry_run {
             return Ok(None);
         }
@@ -405,7 +423,11 @@ impl<'a> Submission<'a> {
                 ("dryRun", dry_run),
             ],
         );
-        self.retry(|| self.client.post(&path, object)).await
+        let returned = self.retry(|| self.client.post(&path, object)).await?;
+        if self.is_on_kubernetes && is_job(object) {
+            dropped_fields::report(self.client, object, &returned);
+        }
+        Ok(returned)
     }
 
     /// Repeats `send` while its failure [is transient](Self::is_transient).

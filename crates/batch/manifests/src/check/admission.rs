@@ -1,4 +1,4 @@
-//! Sends the Pods of a template through the admission of the scratch server.
+//! Sends the Pods of a template through the admission of a server.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, ResourceQuota};
 use piecework_api::{admission::quota::compute_usage, kinds, quantity::Quantity};
@@ -33,6 +33,8 @@ pub async fn admit(
                 continue;
             }
             Err(failure) if failure.is_retryable() => return Err(failure),
+            // Servers detect a name conflict last.
+            Err(failure) if failure.has_reason("AlreadyExists") => break,
             Err(failure) if failure.code() != 403 && !is_valid => break,
             Err(failure) => failure,
         };

@@ -15,6 +15,7 @@ mod rehearsal;
 pub(super) mod rejection;
 pub(crate) mod secrets;
 mod storage;
+mod target;
 mod template;
 mod trial;
 
@@ -38,6 +39,7 @@ use crate::{
 };
 
 pub use late::BlockerMonitor;
+pub use target::InspectPod;
 
 /// The blockers for which a check has failed.
 pub type Blockers = Cell<Report>;
@@ -129,9 +131,8 @@ impl Check<'_> {
         })
     }
 
-    /// Sends every object to a running server as a dry run. Nothing that only makes a Job wait is
-    /// reported, because others can change that server. Work for an operator is a blocker if the
-    /// workload `is_followed` to its end.
+    /// Sends every object to a running server as a dry run. What only makes a Job wait is left to
+    /// [`Self::try_pods`]. Work for an operator is a blocker if the workload `is_followed` to its end.
     ///
     /// # Errors
     ///

@@ -11,10 +11,10 @@ use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{Blocker, Cause};
 use piecework_images::ImageProblem;
 use piecework_jobs::object::fields::is_job;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::template::Template;
-use crate::document::Document;
+use crate::{definitions::is_custom, document::Document};
 
 const CREATE: &[&str] = &["create"];
 const MODIFY: &[&str] = &["patch", "update"];
@@ -22,6 +22,37 @@ const MODIFY: &[&str] = &["patch", "update"];
 /// Looks up a stored kind by its name alone.
 pub fn find_kind(name: &str) -> Option<&'static Kind> {
     kinds::kinds().iter().find(|kind| kind.kind == name)
+}
+
+/// Returns the index of the document that defines an object.
+pub fn find_document(
+    documents: &[Document],
+    default_namespace: &str,
+    (kind, namespace, name): (&str, &str, &str),
+) -> Option<usize> {
+    let is_namespaced = find_kind(kind)?.is_namespaced();
+    documents.iter().rposition(|document| {
+        (document.kind(), document.name()) == (kind, name)
+            && (!is_namespaced || document.namespace().unwrap_or(default_namespace) == namespace)
+    })
+}
+
+/// Returns whether `document` is a role that allows writing objects of `kind`. Unlike
+/// [`can_provide`], this needs no server that has the role.
+pub fn allows_writing(document: &Document, kind: &str) -> bool {
+    let Some(kind) = find_kind(kind) else { return false };
+    let has = |list: &Value, words: &[&str]| {
+        let mut given = list.as_array().into_iter().flatten().filter_map(Value::as_str);
+        given.any(|word| word == "*" || words.contains(&word))
+    };
+    document.object["rules"].as_array().into_iter().flatten().any(|rule| {
+        has(&rule["resources"], &[&*kind.plural]) && has(&rule["verbs"], &[CREATE, MODIFY].concat())
+    })
+}
+
+/// Returns whether `document` may ask an operator for the object `name`, as a SealedSecret does.
+pub fn names_to_operator(document: &Document, name: &str) -> bool {
+    is_custom(&document.object) && document.object.to_string().contains(&json!(name).to_string())
 }
 
 /// Returns one Pod of each Job. `namespace` is that of the documents which specify none.

@@ -28,7 +28,7 @@ use super::{
     admission::{admit, encode},
     host::{CheckHost, PodReferences},
     partners,
-    providers::{can_provide, find_kind},
+    providers::{can_provide, find_document},
     redefinitions,
     rejection::{Creator, find_volume_name, read_message},
     secrets,
@@ -120,11 +120,7 @@ impl Rehearsal<'_> {
 
     /// Returns the index of the document that defines an object.
     pub fn find_document(&self, kind: &str, namespace: &str, name: &str) -> Option<usize> {
-        let is_namespaced = find_kind(kind)?.is_namespaced();
-        (0..self.documents.len()).rfind(|&index| {
-            (self.documents[index].kind(), self.documents[index].name()) == (kind, name)
-                && (!is_namespaced || self.namespace(index) == namespace)
-        })
+        find_document(self.documents, self.default_namespace, (kind, namespace, name))
     }
 
     fn add(&mut self, document: usize, blockers: impl IntoIterator<Item = Blocker>) {
@@ -329,20 +325,7 @@ impl Rehearsal<'_> {
             volumes: &BTreeMap::new(),
             runtime_handler: None,
         };
-        let problems = self.host.inspect_pod(&template.pod, &references).into_iter();
-        let mut blockers = Vec::from_iter(
-            problems.map(|(field, text)| Blocker::from_message(Cause::CannotStart, &field, &text)),
-        );
-        let Some(spec) = &template.pod.spec else { return blockers };
-        if let Some(name) = spec.service_account_name.as_ref().filter(|name| *name != "default") {
-            let field = "spec.serviceAccountName";
-            blockers.push(Blocker::from_missing_object("ServiceAccount", name, field));
-        }
-        for claim in spec.volumes.iter().flatten().flat_map(|it| &it.persistent_volume_claim) {
-            let kind = "PersistentVolumeClaim";
-            blockers.push(Blocker::from_missing_object(kind, &claim.claim_name, "spec.volumes"));
-        }
-        blockers
+        list_requirements(&template.pod, self.host.inspect_pod(&template.pod, &references))
     }
 
     /// Rewords the remaining findings of [`Self::check_order`], which no further file would remove.
@@ -457,6 +440,25 @@ impl Rehearsal<'_> {
         }
         Ok(None)
     }
+}
+
+/// Returns the blockers for a node's `problems` with the Pod, and one for each other object it needs.
+pub fn list_requirements(pod: &Pod, problems: Vec<(String, String)>) -> Vec<Blocker> {
+    let mut blockers = Vec::from_iter(
+        problems
+            .into_iter()
+            .map(|(field, text)| Blocker::from_message(Cause::CannotStart, &field, &text)),
+    );
+    let Some(spec) = &pod.spec else { return blockers };
+    if let Some(name) = spec.service_account_name.as_ref().filter(|name| *name != "default") {
+        let field = "spec.serviceAccountName";
+        blockers.push(Blocker::from_missing_object("ServiceAccount", name, field));
+    }
+    for claim in spec.volumes.iter().flatten().flat_map(|it| &it.persistent_volume_claim) {
+        let kind = "PersistentVolumeClaim";
+        blockers.push(Blocker::from_missing_object(kind, &claim.claim_name, "spec.volumes"));
+    }
+    blockers
 }
 
 /// Like [`Creator::create`], but only validates webhooks, and makes the kind of a definition known.

@@ -1,9 +1,13 @@
 //! Derives attempts from a Pod's status.
 
+mod containers;
 mod failed_placement;
 mod interruption;
 mod pod_items;
 
+pub use containers::{
+    MAIN_CONTAINER, MAIN_CONTAINER_ANNOTATION, find_main_container, is_bystander, is_injected,
+};
 pub use failed_placement::{
     FAILED_DEVICES_REASON, FAILED_PLACEMENTS_ANNOTATION, FailedPlacement, LAST_RETRY_ANNOTATION,
     LastRetry,

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
+use super::find_main_container;
 use crate::{
     history::Attempt,
     items::batch::{Assignment, Progress},
@@ -29,7 +30,7 @@ impl PodItems {
         Some(Self {
             assignment: Assignment::from_pod(pod).ok()??,
             progress: Progress::from_pod(pod).unwrap_or_default(),
-            container: pod.spec.as_ref()?.containers.first()?.name.clone(),
+            container: find_main_container(pod)?.name.clone(),
         })
     }
 

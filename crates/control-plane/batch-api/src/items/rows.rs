@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ItemIndexes, batch::BatchSize, steering};
 use crate::{
-    attempts::is_command,
+    attempts::{is_bystander, is_command},
     history::{Attempt, AttemptEntry, ContainerRole},
 };
 
@@ -174,6 +174,7 @@ impl ItemRules {
 
     /// Builds the row of an item from the attempts of all its containers, in any order.
     pub fn build_row(&self, index: u32, mut attempts: Vec<AttemptEntry>) -> ItemRow {
+        attempts.retain(|entry| !is_bystander(&self.job, &entry.attempt));
         attempts.sort_by_key(|AttemptEntry { attempt, .. }| {
             (attempt.created_at, attempt.started_at.unwrap_or(attempt.finished_at))
         });
@@ -362,6 +363,15 @@ mod tests {
         let pods = rules.split_by_pod(row.attempts);
         let outcomes = Vec::from_iter(pods.iter().map(|pod| pod.outcome));
         assert_eq!(outcomes, [Succeeded, Failed, Succeeded, Stopped]);
+    }
+
+    #[test]
+    fn an_injected_container_does_not_stand_for_its_pod() {
+        let mut attempts = build_attempts("if");
+        attempts.iter_mut().for_each(|entry| entry.attempt.pod_uid = "pod".into());
+        attempts[1].attempt.container = "proxy".into();
+        let row = build_manifest(&["main"], 0, false).build_row(0, attempts);
+        assert_eq!((row.outcome, row.attempts.len()), (Stopped, 1));
     }
 
     #[test]

@@ -162,13 +162,14 @@ fn remove_where<T>(list: &mut Option<Vec<T>>, is_removed: impl Fn(&T) -> bool) {
     list.take_if(|items| items.is_empty());
 }
 
-fn find_in_pod(pod: &Pod) -> Option<(usize, &str)> {
-    find(pod.spec.as_ref()?.containers.first()?)
+/// Returns the container with the launcher, which an exported manifest may have renamed.
+fn find_container(pod: &Pod) -> Option<&Container> {
+    pod.spec.as_ref()?.containers.iter().find(|container| find(container).is_some())
 }
 
 /// Returns the index of the item that the Pod's launcher runs, if it has one.
 pub fn find_index(pod: &Pod) -> Option<u32> {
-    let indexes = ItemIndexes::parse(find_in_pod(pod)?.1).ok()?;
+    let indexes = ItemIndexes::parse(find(find_container(pod)?)?.1).ok()?;
     let position = pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX_ANNOTATION)?;
     indexes.nth(Position(position.parse().ok()?))
 }
@@ -181,14 +182,16 @@ pub fn reports_checksum(container: &Container) -> bool {
 
 /// Returns whether the Pod's launcher could not start because the image has no shell.
 pub fn lacks_shell(pod: &Pod) -> bool {
-    let mut messages = piecework_api::pod::container_statuses(pod).filter_map(|status| {
-        let state = status.state.as_ref()?;
-        let exit = state.terminated.as_ref().map(|exit| &exit.message);
-        exit.or(state.waiting.as_ref().map(|waiting| &waiting.message))?.as_deref()
-    });
+    let Some(container) = find_container(pod) else { return false };
+    let statuses = piecework_api::pod::container_statuses(pod);
+    let mut messages =
+        statuses.filter(|status| status.name == container.name).filter_map(|status| {
+            let state = status.state.as_ref()?;
+            let exit = state.terminated.as_ref().map(|exit| &exit.message);
+            exit.or(state.waiting.as_ref().map(|waiting| &waiting.message))?.as_deref()
+        });
     // runc and crun report this only as text.
-    find_in_pod(pod).is_some()
-        && messages.any(|text| {
-            text.contains("not found") && (text.contains("\"sh\"") || text.contains("`sh`"))
-        })
+    messages.any(|text| {
+        text.contains("not found") && (text.contains("\"sh\"") || text.contains("`sh`"))
+    })
 }

@@ -7,7 +7,9 @@ use k8s_openapi::{
 };
 use piecework_api::pod::{condition, node, phase};
 use piecework_batch_api::{
-    attempts::{FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, needs_record},
+    attempts::{
+        FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, find_main_container, needs_record,
+    },
     history::Attempt,
     items::batch::{PROGRESS_CONDITION, Progress, is_batch},
 };
@@ -29,7 +31,7 @@ pub fn may_lag_records(pod: &Pod) -> bool {
 /// Returns the Pod as its node would have described it after reporting `attempts`, or `None` if
 /// none of them is a success of that Pod.
 pub fn apply_successes(pod: &Pod, attempts: &[Attempt]) -> Option<Pod> {
-    let main = &pod.spec.as_ref()?.containers.first()?.name;
+    let main = &find_main_container(pod)?.name;
     let successes = Vec::from_iter(attempts.iter().filter(|attempt| {
         pod.metadata.uid.as_ref() == Some(&attempt.pod_uid)
             && attempt.container == *main

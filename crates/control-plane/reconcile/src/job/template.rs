@@ -6,7 +6,10 @@ use k8s_openapi::{
 };
 use piecework_api::gang;
 use piecework_batch_api::{
+    attempts::{MAIN_CONTAINER, MAIN_CONTAINER_ANNOTATION},
     extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM, PRIORITY_ANNOTATION},
+    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
+    items::waits_for_records,
     launcher,
 };
 
@@ -38,6 +41,15 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
         if let Some(value) = job.metadata.annotations.as_ref().and_then(|all| all.get(name)) {
             meta.annotations.get_or_insert_default().insert(name.into(), value.clone());
         }
+    }
+    let mut keys = meta.annotations.iter().flat_map(|all| all.keys());
+    let has_files = keys.any(|key| key == UPLOAD_ANNOTATION || key == COLLECT_ANNOTATION);
+    if (waits_for_records(job) || has_files)
+        && let Some(main) = template.spec.as_ref().and_then(|pod| pod.containers.first())
+        && main.name != MAIN_CONTAINER
+    {
+        let annotations = meta.annotations.get_or_insert_default();
+        annotations.insert(MAIN_CONTAINER_ANNOTATION.into(), main.name.clone());
     }
     if let Some(min_count) = job.spec.as_ref().and_then(gang::min_count) {
         let annotations = meta.annotations.get_or_insert_default();
@@ -100,6 +112,17 @@ mod tests {
         let original = pod.clone();
         launcher::Launcher { indexes: "1-3".parse().unwrap(), inputs: None }.install(pod);
         assert_eq!(build_pod(&job).unwrap().spec, Some(original));
+    }
+
+    #[test]
+    fn the_container_of_a_batch_is_found_after_another_is_put_first() {
+        let job = serde_json::json!({
+            "metadata": {"uid": "uid", "annotations": {"piecework.dev/batch": "2"}},
+            "spec": {"template": {"spec": {"containers": [{"name": "sim"}]}}},
+        });
+        let mut pod = build_pod(&piecework_codec::from_value(job).unwrap()).unwrap();
+        pod.spec.as_mut().unwrap().containers.insert(0, Default::default());
+        assert_eq!(piecework_batch_api::attempts::find_main_container(&pod).unwrap().name, "sim");
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
+use piecework_batch_api::attempts::find_main_container;
 use piecework_client::informer::Cache;
 use piecework_runner::{handover::OUTBOX_FILE, journal::MAX_OUTPUT_BYTES};
 use tokio::time::Instant;
@@ -243,8 +244,8 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
     let outbox = before.max(measure_outbox().await.bytes);
     results.bytes = results.bytes.saturating_sub(outbox.min(work_bytes));
     found.total += results;
-    let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
-    if let Some(bytes) = first.and_then(|first| found.usage.containers.get_mut(&first.name)) {
+    let main = find_main_container(pod);
+    if let Some(bytes) = main.and_then(|main| found.usage.containers.get_mut(&main.name)) {
         *bytes = bytes.saturating_add(results.bytes.saturating_sub(2 * MAX_OUTPUT_BYTES));
     }
     found

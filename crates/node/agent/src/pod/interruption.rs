@@ -4,7 +4,7 @@
 //! this decision. A deletion that arrives after the exit does not change it.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_batch_api::attempts::{FAIL_ON_FAULT_ANNOTATION, is_command};
+use piecework_batch_api::attempts::{FAIL_ON_FAULT_ANNOTATION, find_main_container, is_command};
 
 use super::{attempt::AttemptState, fault, observed::ObservedPod, outcome, spec};
 
@@ -25,8 +25,8 @@ pub fn is_interrupted(pod: &Pod, observed: &ObservedPod) -> bool {
         let has_lost_results = fault.is_some_and(|fault| fault.reason == fault::UNRECORDED_REASON);
         return eviction.by_pressure || has_lost_results;
     }
-    let container = pod.spec.as_ref().and_then(|spec| spec.containers.first());
-    let newest = container.and_then(|first| observed.containers.get(&first.name)?.newest_attempt());
+    let container = find_main_container(pod);
+    let newest = container.and_then(|main| observed.containers.get(&main.name)?.newest_attempt());
     let Some((_, run)) = newest else {
         return spec::is_deleted(pod) && !observed.deadline_exceeded;
     };

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
 pub use piecework_api::pod::{has_terminated, phase};
 use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
 use piecework_batch_api::{
-    attempts::{self, needs_record},
+    attempts::{self, find_main_container, needs_record},
     extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, stores_files},
     host_process::is_host_process,
@@ -280,10 +280,9 @@ pub fn find_annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
 
 /// Returns whether the container follows the rules of a shell (ADR 0054).
 pub fn is_command(pod: &Pod, container: &Container) -> bool {
-    let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
     is_host_process(container)
         || (attempts::is_command(&pod.metadata)
-            && first.is_some_and(|first| first.name == container.name))
+            && find_main_container(pod).is_some_and(|main| main.name == container.name))
 }
 
 /// Returns the UID of the team member to whom the Pod belongs.
@@ -293,8 +292,7 @@ pub fn find_member(pod: &Pod) -> Option<u32> {
 
 /// Returns whether the items of the container `name` have working directories of their own.
 pub fn has_work_directory(pod: &Pod, name: &str) -> bool {
-    let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
-    first.is_some_and(|first| first.name == name)
+    find_main_container(pod).is_some_and(|main| main.name == name)
         && [UPLOAD_ANNOTATION, COLLECT_ANNOTATION]
             .iter()
             .any(|key| find_annotation(pod, key).is_some())
@@ -309,7 +307,7 @@ pub fn collects_files(pod: &Pod, name: &str) -> bool {
 pub fn find_runner_timeout(pod: &Pod) -> Option<i64> {
     let spec = pod.spec.as_ref()?;
     let applies = has_flag(pod, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION)
-        && (is_timed_by_runner(pod) || has_work_directory(pod, &spec.containers.first()?.name));
+        && (is_timed_by_runner(pod) || has_work_directory(pod, &find_main_container(pod)?.name));
     spec.active_deadline_seconds.filter(|_| applies)
 }
 

@@ -8,6 +8,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
+use piecework_batch_api::attempts::find_main_container;
 use piecework_logs::Format;
 use tokio::{
     sync::mpsc,
@@ -88,7 +89,7 @@ async fn open(
     let mut item = None;
     if let Some(index) = index {
         // The cache drops the annotations of a finished Pod, so only its files show a journal.
-        let main = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+        let main = find_main_container(&pod);
         if attempt == 0 && main.is_some_and(|main| main.name == container) {
             let directory = state.context.paths.batch(uid);
             let LogQuery { offset, consume, .. } = *query;

@@ -17,6 +17,7 @@ use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     limits::CLEANUP_TIMEOUT,
     object::{
+        access::main_container,
         fields::{has_terminal, owns, reads_stdin},
         status::find_main_state,
         watch::{Update, watch},
@@ -146,7 +147,7 @@ impl Session {
             self.source.rewind()?;
         }
         let CommandClient { stdin, mut stdout, resize, mut exit, .. } =
-            match connect(&self.client, pod_path, tty).await {
+            match connect(&self.client, pod_path, &main_container(&self.job.job).name, tty).await {
                 Ok(streams) => streams,
                 Err(error) => return Ok(Some(error.to_string())),
             };
@@ -226,10 +227,12 @@ async fn send_input(
 async fn connect(
     client: &kube::Client,
     pod_path: &str,
+    container: &str,
     tty: bool,
 ) -> Result<CommandClient, Box<dyn std::error::Error + Send + Sync>> {
     // Without a terminal, the output comes from the log, which has it from the start.
-    let request = Request::post(format!("{pod_path}/attach?stdin=true&stdout={tty}&tty={tty}"))
+    let query = format!("container={container}&stdin=true&stdout={tty}&tty={tty}");
+    let request = Request::post(format!("{pod_path}/attach?{query}"))
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, SPDY)
         .header(STREAM_PROTOCOL_VERSION, SPDY_COMMAND)

@@ -13,7 +13,7 @@ use k8s_openapi::{
 use kube::ResourceExt;
 use piecework_api::index_set::CompletionIndexes;
 use piecework_batch_api::{
-    attempts::derive_attempts,
+    attempts::{derive_attempts, is_bystander},
     history::{Attempt, ContainerRole, JobOutcome, OutputState},
     items::ItemIndexes,
     transfer::{find_batch_size, select_batch},
@@ -131,7 +131,7 @@ pub fn explain_missing_records(job: &Job, tallies: &Tallies, failed_pods: &[Pod]
     let find_batch = |index| {
         items.position(index).map(|position| position.0.unsigned_abs() / find_batch_size(job))
     };
-    let mut deaths = Vec::from_iter(failed_pods.iter().filter_map(describe_death));
+    let mut deaths = Vec::from_iter(failed_pods.iter().filter_map(|pod| describe_death(job, pod)));
     deaths.sort_by_key(|death| death.created_at);
     let deaths = BTreeMap::from_iter(deaths.iter().map(|death| (death.index.unwrap_or(0), death)));
     let gone = Attempt {
@@ -156,9 +156,9 @@ pub fn explain_missing_records(job: &Job, tallies: &Tallies, failed_pods: &[Pod]
 }
 
 /// Returns the attempt of the first container that has not succeeded, with the completion index.
-fn describe_death(pod: &Pod) -> Option<Attempt> {
-    let found = derive_attempts(pod).into_iter().find(|found| !found.attempt.has_succeeded())?;
-    Some(found.resolve_reason(pod))
+fn describe_death(job: &Job, pod: &Pod) -> Option<Attempt> {
+    let mut own = derive_attempts(pod).into_iter().filter(|one| !is_bystander(job, &one.attempt));
+    Some(own.find(|found| !found.attempt.has_succeeded())?.resolve_reason(pod))
 }
 
 /// Replaces Kubernetes' account of a Pod that has stopped the Job, which has only an exit code.
@@ -305,7 +305,7 @@ mod tests {
         let annotations = json!({"batch.kubernetes.io/job-completion-index": "1"});
         let pod = json!({
             "metadata": {"uid": "killed", "annotations": annotations},
-            "spec": {"containers": [{"name": "main"}]},
+            "spec": {"containers": [{"name": "injected"}, {"name": "main"}]},
             "status": {"containerStatuses": [{"name": "main", "state": state}]},
         });
         let pods = [decode(&pod).unwrap()];

@@ -3,7 +3,7 @@
 use std::{fs, io, path::PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_batch_api::files::UPLOAD_ANNOTATION;
+use piecework_batch_api::{attempts::find_main_container, files::UPLOAD_ANNOTATION};
 use piecework_content::{BlobStore, Digest};
 use piecework_images::Meter;
 use piecework_snapshot::{Error, Snapshot};
@@ -71,9 +71,9 @@ async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<Option<String>,
     drop(store.get(&root).await?);
     if storage_limits::is_limited(pod) {
         let size = Snapshot::load(&store, &root).await?.size();
-        let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+        let main = find_main_container(pod);
         let mut usage = StorageUsage::default();
-        usage.containers.extend(first.map(|container| (container.name.clone(), size)));
+        usage.containers.extend(main.map(|container| (container.name.clone(), size)));
         if let Some(excess) = storage_limits::check(pod, &usage) {
             return Ok(Some(format!("{excess}The upload alone has {size} bytes.")));
         }

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{owner::GroupKind, strategy::CONTROLLER_UID_LABELS};
 use piecework_batch_api::{
-    attempts::needs_record,
+    attempts::{find_main_container, needs_record},
     history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL, SERVICE_LABEL},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, batch::is_batch},
 };
@@ -86,7 +86,7 @@ pub fn find_controller_uid(pod: &Pod) -> Option<&str> {
 /// Returns the container whose items are done only once they are recorded. What a terminal shows is
 /// no result.
 pub fn find_command_container(pod: &Pod) -> Option<&str> {
-    let main = pod.spec.as_ref()?.containers.first()?;
+    let main = find_main_container(pod)?;
     let applies = needs_record(pod) && main.tty != Some(true) && find_controller_uid(pod).is_some();
     applies.then_some(&main.name)
 }

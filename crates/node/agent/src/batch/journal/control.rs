@@ -10,7 +10,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::{
-    attempts::is_command,
+    attempts::{find_main_container, is_command},
     items::steering::{BATCH_DRAIN_ANNOTATION, find_annotated_timeout, list_cancelled},
 };
 use piecework_runner::control::{CONTROL_FILE, Control};
@@ -20,7 +20,7 @@ use crate::{host::disk, limits::IDLE_BATCH_POLL_PERIOD, pod::spec};
 
 /// Returns the container whose runner has a control file, if the Pod has one.
 pub fn find_container(pod: &Pod) -> Option<&str> {
-    let main = pod.spec.as_ref()?.containers.first()?;
+    let main = find_main_container(pod)?;
     is_command(&pod.metadata).then_some(&main.name)
 }
 

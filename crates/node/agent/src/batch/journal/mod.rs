@@ -14,10 +14,10 @@ mod tests;
 pub mod tracker;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_batch_api::items::batch::is_batch;
+use piecework_batch_api::{attempts::find_main_container, items::batch::is_batch};
 
 /// Returns the name of the container that runs the items, if the Pod has a batch.
 pub fn find_container(pod: &Pod) -> Option<&str> {
-    let main = pod.spec.as_ref()?.containers.first()?;
+    let main = find_main_container(pod)?;
     is_batch(pod).then_some(&main.name)
 }

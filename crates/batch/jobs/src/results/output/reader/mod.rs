@@ -16,7 +16,7 @@ use std::{
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use piecework_batch_api::{
-    attempts::is_command,
+    attempts::{is_command, is_injected},
     history::{Attempt, AttemptEntry, ContainerRole, OutputState},
     items::{ItemChanges, ItemIndexes, ItemOutcome, ItemRow, Parameters, Position},
 };
@@ -352,6 +352,10 @@ impl OutputReader {
         self.printed.entry(row.index).or_default();
         for (position, entry) in row.attempts.iter().enumerate() {
             let attempt = &entry.attempt;
+            let is_child = attempt.container_role == ContainerRole::Child;
+            if !is_child && is_injected(&source.job, &attempt.container) {
+                continue;
+            }
             let is_chosen = row.chosen == Some(position);
             let is_main = attempt.container_role == ContainerRole::Main;
             let may_be_result = !is_live && is_main && (is_chosen || attempt.has_succeeded());

@@ -218,7 +218,10 @@ impl FakeCluster {
         };
         let outcome = if world.succeeded.len() == 3 { "Complete" } else { "Failed" };
         let condition = world.has_ended.then(|| json!({"type": outcome, "status": "True"}));
-        let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main"}]});
+        let mut pod = json!({"restartPolicy": "Never", "containers": [{"name": "main"}]});
+        if world.is_manifest {
+            pod["initContainers"] = json!([{"name": "side", "restartPolicy": "Always"}]);
+        }
         let job = json!({
             "metadata": {"namespace": "default", "name": "a", "uid": "uid", "annotations": annotations},
             "spec": {

@@ -1,0 +1,214 @@
+//! Finds what would keep the Pods of a workload from starting on a running server.
+//!
+//! It only reads and makes dry runs, so the server never sees the objects of the manifest together.
+
+use std::sync::Arc;
+
+use futures::future::LocalBoxFuture;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use piecework_batch_api::launcher;
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, discovery::Resources},
+};
+use piecework_explain::{Blocker, Cause, text::neutralize};
+use piecework_jobs::object::requests::decode;
+use piecework_reconcile::batch::gang_quota::Shortage;
+use serde_json::Value;
+
+use super::{
+    Check,
+    admission::admit,
+    providers::{allows_writing, find_document, find_kind, names_to_operator},
+    rehearsal::list_requirements,
+    rejection::{Creator, read_message},
+    template::{Template, has_pods},
+};
+use crate::{
+    apply::{ApplyOutcome, apply_one},
+    document::Document,
+    error::{REJECTED, RunError},
+    finding::{Finding, Report},
+};
+
+/// Returns the errors that a node would report for a Pod, as pairs of field and message.
+pub type InspectPod = fn(&Pod, &[Arc<ConfigMap>], &[Arc<Secret>]) -> Vec<(String, String)>;
+
+impl Check<'_> {
+    /// Tries one Pod of each of the valid `documents` in a dry run, and reads what it refers to.
+    /// Returns the number of checks that were impossible, each of which it has reported.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the list of blockers, or if the server is unreachable.
+    pub fn try_pods<'a>(
+        &'a self,
+        documents: &'a [Document],
+        client: kube::Client,
+        inspect: InspectPod,
+    ) -> LocalBoxFuture<'a, Result<usize, RunError>> {
+        Box::pin(async move {
+            let client = &self.connect(client, false);
+            let resources = Resources::discover(client).await?;
+            let creator = Creator { client, resources, namespace: self.namespace, documents };
+            let mut target = Target { creator, inspect, unchecked: Vec::new() };
+            let mut findings = Vec::new();
+            for (index, document) in documents.iter().enumerate() {
+                let namespace = document.namespace().unwrap_or(self.namespace);
+                if has_pods(&document.object)
+                    && let Some(template) = Template::new(index, 0, &document.object, namespace)
+                {
+                    findings.extend(target.check(template).await?);
+                }
+            }
+            target.unchecked.iter().for_each(|note| self.reporter.warn(&neutralize(note)));
+            if findings.is_empty() {
+                return Ok(target.unchecked.len());
+            }
+            let mut report = Report::default();
+            report.add(documents, &findings, &[]);
+            let message = report.format("nothing was started", &[]);
+            self.blockers.set(report);
+            Err(RunError { message, exit_code: REJECTED })
+        })
+    }
+}
+
+struct Target<'a> {
+    creator: Creator<'a>,
+    inspect: InspectPod,
+    /// Says what could not be checked, and why.
+    unchecked: Vec<String>,
+}
+
+impl<'a> Target<'a> {
+    async fn check(&mut self, template: Template) -> Result<Vec<Finding>, Failure> {
+        // A resident Pod would be stored.
+        let mut template = Template { replicas: 1, is_resident: false, ..template };
+        // The inputs that it mounts are created with the Job.
+        template.pod.spec.iter_mut().for_each(launcher::remove);
+        let mut blockers = self.read_references(&template).await?;
+        blockers.extend(self.try_admission(&mut template).await?);
+        let documents = self.creator.documents;
+        let has_other_pods = documents.iter().filter(|each| has_pods(&each.object)).count() > 1;
+        let mut findings = Vec::new();
+        for mut blocker in blockers {
+            if let Cause::MissingObject { kind, name } | Cause::MissingKey { kind, name } =
+                &blocker.cause
+                && let Some(provider) = documents.iter().find(|each| {
+                    names_to_operator(each, name) || (has_other_pods && allows_writing(each, kind))
+                })
+            {
+                let text = format!("{}, but {} may change that", blocker.message, provider.title());
+                self.note(&template, &text);
+                continue;
+            }
+            // The usual remedies are options for a temporary server.
+            if matches!(blocker.cause, Cause::MissingObject { .. }) {
+                blocker = blocker.with_remedy("create it on the server, or add its manifest", []);
+            }
+            findings.push(template.to_finding(blocker));
+        }
+        Ok(findings)
+    }
+
+    async fn try_admission(&mut self, template: &mut Template) -> Result<Vec<Blocker>, Failure> {
+        let namespace = template.namespace().to_owned();
+        if let Some(title) = self.find_unapplied_policy(&namespace).await {
+            self.note(template, &format!("cannot try its Pod before {title} is applied"));
+            return Ok(Vec::new());
+        }
+        let mut blockers = admit(self.creator.client, template, true).await?;
+        blockers.retain(|Blocker { cause, message, .. }| match cause {
+            Cause::MissingObject { kind, name } => {
+                self.find_document(kind, &namespace, name).is_none()
+            }
+            // Others will give back their share.
+            Cause::Quota => Shortage::is_permanent(message),
+            // A controller creates the real Pods, so the user needs no such right.
+            _ if message.contains(r#"cannot create resource "pods""#) => {
+                self.note(template, &format!("cannot try its Pod: {message}"));
+                false
+            }
+            _ => true,
+        });
+        Ok(blockers)
+    }
+
+    /// Returns the title of an object that would change how the Pods of `namespace` are admitted.
+    async fn find_unapplied_policy(&self, namespace: &str) -> Option<String> {
+        let Creator { client, resources, namespace: default, documents } = &self.creator;
+        for document in *documents {
+            let home = match document.kind() {
+                "Namespace" => document.name(),
+                "LimitRange" | "ResourceQuota" => document.namespace().unwrap_or(default),
+                _ => continue,
+            };
+            let object = document.object.clone();
+            let applying = apply_one(client, resources, Some(home), object, "Ignore", "All");
+            if home == namespace && !matches!(applying.await, Ok((_, ApplyOutcome::Unchanged, _))) {
+                return Some(document.title());
+            }
+        }
+        None
+    }
+
+    /// Returns a blocker for each missing object and key. Admission finds a missing ServiceAccount
+    /// too, but not everyone may try a Pod.
+    async fn read_references(&mut self, template: &Template) -> Result<Vec<Blocker>, Failure> {
+        let namespace = template.namespace();
+        let mut blockers = Vec::new();
+        let mut config_maps = Vec::new();
+        let mut secrets = Vec::new();
+        let mut seen = Vec::new();
+        for blocker in list_requirements(&template.pod, (self.inspect)(&template.pod, &[], &[])) {
+            let Cause::MissingObject { kind, name } = &blocker.cause else { continue };
+            if seen.contains(&blocker.cause) {
+                continue;
+            }
+            seen.push(blocker.cause.clone());
+            let object = match self.find_document(kind, namespace, name) {
+                Some(document) => Ok(self.creator.create(document, true).await?.0),
+                None => read(self.creator.client, kind, namespace, name).await,
+            };
+            match object {
+                Ok(Some(object)) if kind == "ConfigMap" => {
+                    config_maps.push(Arc::new(decode(&object)?));
+                }
+                Ok(Some(object)) if kind == "Secret" => secrets.push(Arc::new(decode(&object)?)),
+                Ok(_) => {}
+                Err(failure) if failure.is_not_found() => blockers.push(blocker),
+                Err(failure) if failure.code() == 403 => {
+                    let reason = read_message(&failure);
+                    self.note(template, &format!("cannot look for {kind} {name:?}: {reason}"));
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        let problems = (self.inspect)(&template.pod, &config_maps, &secrets);
+        let remaining = list_requirements(&template.pod, problems).into_iter();
+        blockers.extend(remaining.filter(|found| matches!(found.cause, Cause::MissingKey { .. })));
+        Ok(blockers)
+    }
+
+    fn find_document(&self, kind: &str, namespace: &str, name: &str) -> Option<&'a Document> {
+        let Creator { documents, namespace: default, .. } = self.creator;
+        Some(&documents[find_document(documents, default, (kind, namespace, name))?])
+    }
+
+    fn note(&mut self, template: &Template, text: &str) {
+        self.unchecked.push(self.creator.documents[template.document].format_message("", text));
+    }
+}
+
+/// Reads an object of the core group.
+async fn read(
+    client: &ApiClient,
+    kind: &str,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Value>, Failure> {
+    let Some(kind) = find_kind(kind) else { return Ok(None) };
+    let [namespace, name] = [namespace, name].map(escape);
+    client.get(&format!("/api/v1/namespaces/{namespace}/{}/{name}", kind.plural)).await.map(Some)
+}
