@@ -30,7 +30,7 @@ exits 1 piecework run --attach --set 'job:spec.template.spec.nodeSelector[kubern
 kubectl get job/files -o jsonpath='{..nodeSelector.*}' | equals linux
 grep -qF 'out/*.txt' ../log
 [ "$(cat out/*.txt)" = 'result 1' ]
-codes='{range .items[*]}{.status.containerStatuses[0].state.terminated.exitCode}{"\n"}{end}'
+codes='{range .items[*]}{.status.containerStatuses[?(@.name=="main")].state.terminated.exitCode}{"\n"}{end}'
 kubectl get pods -l job-name=files -o jsonpath="$codes" | sort | xargs | equals '0 1 7'
 kubectl get secrets -o jsonpath='{..ownerReferences[*].name}' | grep -w files
 kubectl get job/files -o yaml > ../job.yaml

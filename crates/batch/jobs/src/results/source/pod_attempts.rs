@@ -42,10 +42,11 @@ pub(super) fn list_finished(job: &Job, pod: &Pod, is_deleted: bool) -> Vec<Attem
 fn classify_finished(job: &Job, pod: &Pod, is_deleted: bool) -> Vec<Attempt> {
     let has_ended = is_deleted || has_terminated(pod);
     let is_command = is_command(&job.metadata);
-    let (injected, own): (Vec<_>, Vec<_>) =
+    let (mut injected, own): (Vec<_>, Vec<_>) =
         derive_attempts(pod).into_iter().partition(|found| is_bystander(job, &found.attempt));
-    // The Pod's phase waits for such a container, and depends on its exit code.
-    let is_held = injected.iter().any(|found| found.attempt.container_role == ContainerRole::Main);
+    // The Pod's phase waits for these, and depends on their exit codes.
+    injected.retain(|found| found.attempt.container_role == ContainerRole::Main);
+    let is_held = injected.iter().any(|found| found.phase == AttemptPhase::Running);
     let (started, waiting): (Vec<_>, Vec<_>) = own.into_iter().partition(PodAttempt::has_started);
     if started.is_empty() && phase(pod) == "Failed" {
         // As in the history, a Pod that never ran has one attempt, which gives the reason.
@@ -54,7 +55,8 @@ fn classify_finished(job: &Job, pod: &Pod, is_deleted: bool) -> Vec<Attempt> {
         return main.take(1).map(|one| Attempt { failed: !one.interrupted, ..one }).collect();
     }
     // A container can exit with 0 after its Pod's deadline, unless it has a launcher.
-    let is_proven = is_held && started.iter().any(|found| found.attempt.reports_checksum);
+    let is_proven =
+        !injected.is_empty() && started.iter().any(|found| found.attempt.reports_checksum);
     let is_overruled = is_false_success(job, pod)
         || (phase(pod) == "Failed"
             && !is_proven
@@ -137,6 +139,11 @@ mod tests {
         let running = json!({"running": {}});
         assert_eq!(describe("Running", [exit(0), running.clone(), running.clone()]), "8 main None");
         assert_eq!(describe("Running", [exit(0), running, exit(0)]), "8 main Some(0)");
+    }
+
+    #[test]
+    fn a_result_waits_for_a_pod_that_is_about_to_end() {
+        assert_eq!(describe("Running", [exit(0), exit(0), exit(0)]), "");
     }
 
     #[test]
