@@ -79,7 +79,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("images", &["content", "fs", "proxy", "runtime", "telemetry", "tls"]),
+    ("images", &["content", "fs", "proxy", "runtime", "telemetry", "text", "tls"]),
     ("snapshot", &["content", "fs", "text"]),
     ("runtime", &["fs", "logs", "streaming"]),
     ("runner", &["content", "fs", "logs", "runtime", "snapshot"]),

@@ -61,3 +61,24 @@ fn a_rootless_pull_runs_the_credential_helper_as_its_user() {
         equals 127.0.0.1:1 < ~/asked"#;
     check(script);
 }
+
+#[host_test(Root)]
+fn a_pull_reads_the_logins_of_podman_and_docker_in_order() {
+    let script = r#"
+        export XDG_RUNTIME_DIR=$PWD/session
+        unset XDG_CONFIG_HOME DOCKER_CONFIG REGISTRY_AUTH_FILE
+        login() {
+            add_tool docker-credential-$1 "echo $1 >> ~/asked; exit 1"
+            mkdir -p "$(dirname "$2")"
+            printf '\xef\xbb\xbf{"credHelpers": {"127.0.0.1:1": "%s"}}' $1 > "$2"
+        }
+        login session session/containers/auth.json
+        login lasting ~/.config/containers/auth.json
+        login docker ~/.docker/config.json
+        login chosen chosen.json
+        # Nothing listens on this port.
+        exits 2 piecework image pull 127.0.0.1:1/tool
+        exits 2 env REGISTRY_AUTH_FILE=$PWD/chosen.json piecework image pull 127.0.0.1:1/tool
+        xargs < ~/asked | equals 'session lasting docker chosen lasting docker'"#;
+    check(script);
+}

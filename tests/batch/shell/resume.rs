@@ -551,3 +551,9 @@ fn a_name_means_the_work_of_the_current_directory() {
     "#;
     Shell::new(Account::Root).check(script);
 }
+
+#[host_test(Root)]
+fn a_build_that_changes_only_attestations_keeps_results() {
+    Shell::with_busybox(Account::Rootless)
+        .check(include_str!("resume/a_build_that_changes_only_attestations_keeps_results.bash"));
+}

@@ -10,6 +10,7 @@
 //! - [`registry`]: the registry client, its configuration and credentials.
 //! - [`server`]: the images in a server's content store.
 //! - [`engine`]: the images of Docker and Podman.
+//! - [`version`]: whether two digests are the same image.
 //! - `layers`: decompression and confined unpacking of archives.
 //! - `oci`: references, digests, manifests and configurations.
 //! - [`host`]: the host's root filesystem as an image.
@@ -45,6 +46,7 @@ pub mod server;
 mod store;
 #[cfg(test)]
 mod tests;
+pub mod version;
 
 pub use error::Error;
 pub use image::{Image, ImageConfig};

@@ -45,6 +45,12 @@ pub const ENGINE_HINT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const MANIFEST_RETRIES: u32 = 4;
 /// Delay before each retry of a manifest request.
 pub const MANIFEST_RETRY_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 200 });
+/// The longest `Retry-After` that is waited for. A longer one fails the pull.
+pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
+/// Characters of a registry's message that an error quotes.
+pub const MAX_QUOTED_CHARS: usize = 300;
+/// Time for a registry to show whether an image has changed.
+pub const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
 /// External `urls` of one layer that are tried.
 pub const MAX_LAYER_URLS: usize = 8;
 /// Layers that one pull downloads at the same time.

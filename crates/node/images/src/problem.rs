@@ -72,7 +72,11 @@ mod tests {
 
     #[test]
     fn classifies_own_and_upstream_errors() {
-        let explain = |status| RegistryError::from_response(status, b"").explain("example.com");
+        let url = "https://example.com".parse().unwrap();
+        let explain = |status| {
+            RegistryError::from_response(&url, status, &Default::default(), b"")
+                .explain("example.com")
+        };
         let back_off = "ImagePullBackOff: Back-off pulling image \"a\"";
         assert_eq!(ImageProblem::parse(back_off), PullingAgain);
         for (error, expected) in [

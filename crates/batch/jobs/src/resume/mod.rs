@@ -172,7 +172,7 @@ async fn select(
     let named = NamedFiles::new(command.job, &done, command.inputs, request.caller.as_ref())?;
     let mut comparison = Comparison::new(sweep, &survey, &done, Some(&named));
     if !done.is_empty() {
-        let image = CurrentImage::find(client, request, command.job).await?;
+        let image = CurrentImage::find(client, request, command.job, &survey).await?;
         comparison.compare_image(image, command.job);
     }
     let job = command.job.clone();

@@ -89,7 +89,7 @@ pub(crate) async fn review_rerun(
     comparison.accepts_command = rerun.policy.is_none() && rerun.sources.is_empty() && old != new;
     if let Some(image) = image {
         choose_for_rerun(&client.silence(), &mut job, Some(image))?;
-        let current = CurrentImage::find(client, request, &job).await?;
+        let current = CurrentImage::find(client, request, &job, &survey).await?;
         if current.is_known() {
             comparison.compare_image(current, &mut job);
         } else {

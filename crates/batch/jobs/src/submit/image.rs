@@ -28,6 +28,7 @@ use piecework_images::{
     reference::Reference,
     resolve_digest,
     server::ServerImage,
+    version::select_same,
 };
 
 use crate::{
@@ -39,9 +40,11 @@ use crate::{
         requests::list_typed,
     },
     submit::request::SubmitRequest,
+    sweep::Survey,
 };
 
-/// How long a submission to Kubernetes waits for the image's registry.
+/// How long a submission to Kubernetes waits for the image's registry, and how long a comparison
+/// of images stays silent.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer list of indexes is cut.
 const MAX_LIST_BYTES: usize = 200;
@@ -170,55 +173,98 @@ pub(crate) fn strip_repository(exact: &str) -> &str {
     exact.rsplit('@').next().unwrap_or_default()
 }
 
-/// The digests of the version of an image that a new Job would run. An import has one as a server's
-/// content and another on a node.
-pub(crate) struct CurrentImage(Vec<String>);
+/// The version of an image that a new Job would run.
+pub(crate) struct CurrentImage {
+    /// An import has one as a server's content and another on a node, and each build of the same
+    /// image can have its own.
+    digests: Vec<String>,
+    /// The exact name that an earlier build of the same image has in the same place.
+    earlier_name: Option<String>,
+}
 
 impl CurrentImage {
-    /// Asks the server or the registry, and the node if that is on this machine. If the node takes
-    /// images from an engine, that of this machine comes first.
+    /// Finds the image of `job`, and those digests of the runs in `survey` that mean the same.
     pub async fn find(
         client: &ApiClient,
         request: &SubmitRequest,
         job: &Job,
+        survey: &Survey,
     ) -> Result<Self, Failure> {
+        let directory = request.image_dir.as_deref();
+        let store = directory.and_then(|directory| ImageStore::open(directory).ok());
+        let names = Self::list_names(client, request, job, store.as_ref()).await?;
+        let mut digests = Vec::from_iter(names.iter().map(|name| strip_repository(name)));
+        // The oldest comes last, which keeps the evidence of an accepted change the same.
+        let mut earlier =
+            Vec::from_iter(survey.iter().filter_map(|(it, _)| find_exact(&it.run.job)));
+        earlier.dedup();
+        let mut earlier_name = None;
+        for name in &names {
+            earlier.retain(|exact| !digests.contains(&strip_repository(exact)));
+            let mut comparing = select_same(store.as_ref(), name, &earlier).boxed();
+            let same = match tokio::time::timeout(RESOLVE_TIMEOUT, &mut comparing).await {
+                Ok(same) => same,
+                Err(_) => {
+                    client.inform(&format!("Comparing {name} with the image of earlier results"));
+                    comparing.await
+                }
+            };
+            let place = names[0].split('@').next();
+            let is_beside = |exact: &&&str| exact.split('@').next() == place;
+            earlier_name = same.iter().rfind(is_beside).map(|it| (*it).to_owned()).or(earlier_name);
+            digests.extend(same.into_iter().map(strip_repository));
+        }
+        Ok(Self { digests: digests.into_iter().map(str::to_owned).collect(), earlier_name })
+    }
+
+    /// Asks the server or the registry, and the node if that is on this machine. If the node takes
+    /// images from an engine, that of this machine comes first.
+    async fn list_names(
+        client: &ApiClient,
+        request: &SubmitRequest,
+        job: &Job,
+        store: Option<&ImageStore>,
+    ) -> Result<Vec<String>, Failure> {
         let mut job = job.clone();
         job.metadata.namespace = Some(request.namespace.clone());
         if !client.is_piecework().await? {
             pin_registry_tag(&client.silence(), &mut job).await;
         } else if let Some(image) = find_in_engine(client, request, &job).await? {
-            return Ok(Self(vec![image.id]));
+            return Ok(vec![image.to_string()]);
         } else if let Some(pin) = build_import_pin(client, &job).await? {
             set_annotation(&mut job, IMAGE_ANNOTATION, pin);
         }
         let exact = find_exact(&job);
-        let mut digests = Vec::from_iter(exact.map(|exact| strip_repository(exact).to_owned()));
+        let mut names = Vec::from_iter(exact.map(str::to_owned));
         // The import of a namespace hides the node's image of that name.
         if exact
             .and_then(ServerImage::parse)
             .is_none_or(|image| image.namespace == SHARED_NAMESPACE)
             && let Some(reference) = find_reference(&job)
-            && let Some(Ok(store)) = request.image_dir.as_deref().map(ImageStore::open)
+            && let Some(store) = store
             && let Ok(Some(exact)) = store.find_exact_name(reference).await
         {
-            digests.push(strip_repository(&exact).to_owned());
+            names.push(exact);
         }
-        Ok(Self(digests))
+        Ok(names)
     }
 
     /// Returns `false` if only a node could tell the current version.
     pub fn is_known(&self) -> bool {
-        !self.0.is_empty()
+        !self.digests.is_empty()
     }
 
     /// Returns the description and the evidence of a change since the `earlier` Job. If only a node
-    /// could tell the current version, `job` gets the earlier one instead.
+    /// could tell the current version, or if that is the same image, `job` gets the earlier one.
     pub fn compare(&mut self, earlier: &Job, job: &mut Job) -> Option<(String, String)> {
         let (old, new) = (find_reference(earlier)?, find_reference(job)?.to_owned());
         let before = find_exact(earlier).unwrap_or(old);
         // An image that came from an engine is likely to have been rebuilt.
         let is_built_here = EngineImage::parse(before).is_some();
-        if !self.is_known() && !is_built_here && old.split('@').next() == Some(&new) {
+        let is_rebuilt = self.earlier_name.as_deref() == Some(before);
+        if (is_rebuilt || !(self.is_known() || is_built_here))
+            && old.split('@').next() == Some(&new)
+        {
             main_container_mut(job).image = Some(old.into());
             if let Some(exact) = find_pin(earlier) {
                 set_annotation(
@@ -227,11 +273,11 @@ impl CurrentImage {
                     ImagePin { reference: old, exact }.to_string(),
                 );
             }
-            self.0.push(strip_repository(before).into());
+            self.digests.push(strip_repository(before).into());
         }
-        let is_same = self.0.iter().any(|digest| digest == strip_repository(before));
+        let is_same = self.digests.iter().any(|digest| digest == strip_repository(before));
         (!is_same).then(|| {
-            (format!("the image {new} has changed"), format!("{before} {:?}", self.0.last()))
+            (format!("the image {new} has changed"), format!("{before} {:?}", self.digests.last()))
         })
     }
 }

@@ -42,7 +42,8 @@ pub(super) async fn compare_images(
 ) -> Result<(), Failure> {
     let parts = survey.iter().map(|(part, _)| part).filter(|part| !part.indexes.is_empty());
     let parts = Vec::from_iter(parts);
-    let tag = find_movable_tag(&sweep.newest.job);
+    // A run without items has no pin, because no node has seen it.
+    let tag = parts.first().and_then(|part| find_movable_tag(&part.run.job));
     let (Some(tag), [_, _, ..]) = (tag, &parts[..]) else { return Ok(()) };
     let mut latest = Vec::new();
     for part in parts {

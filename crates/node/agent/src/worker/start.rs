@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_api::gpu_share::GpuShare;
 use piecework_batch_api::attempts::FailedPlacement;
 use piecework_client::error_log::format_api_error;
+use piecework_images::engine::EngineImage;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus, account::PodAccount};
 use tokio::time::timeout;
 
@@ -264,7 +265,11 @@ async fn try_start(
         .ok_or_else(|| {
             create_error(format!("image {reference:?} was removed before the container started"))
         })?;
-    if selected.contains('@') && (selected != reference || image.digests.contains(&selected)) {
+    if EngineImage::parse(&selected).is_some() {
+        // Docker has a new ID after every build, so the first copy of the image names it.
+        image.digests.retain(|name| EngineImage::parse(name).is_some());
+    } else if selected.contains('@') && (selected != reference || image.digests.contains(&selected))
+    {
         // All nodes report the same name, whichever others they have for the image.
         image.digests = vec![selected];
     }

@@ -119,13 +119,12 @@ impl RepositoryClient {
     ///
     /// # Errors
     ///
-    /// Fails on a transport or authentication error.
+    /// Fails on a transport error, or a refusal that a GET would not explain any better.
     pub async fn fetch_digest(&self, version: &str) -> Result<Option<String>, RegistryError> {
         match self.request_manifest(Method::HEAD, version).await {
             Ok(response) => Ok(parse_digest_header(&response)),
-            Err(RegistryError::Status { status, .. }) if status != StatusCode::UNAUTHORIZED => {
-                Ok(None)
-            }
+            // The response to HEAD has no body, so any reason is that of the token service.
+            Err(RegistryError::Status { reason: None, retry_after: None, .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -183,10 +182,12 @@ impl RepositoryClient {
                 )
                 .await
             {
-                Err(error) if error.is_overload() && retries < MANIFEST_RETRIES => retries += 1,
+                Err(error) if error.is_overload() && retries < MANIFEST_RETRIES => {
+                    retries += 1;
+                    error.wait_for_retry(MANIFEST_RETRY_DELAY).await;
+                }
                 result => return result,
             }
-            tokio::time::sleep(MANIFEST_RETRY_DELAY).await;
         }
     }
 
@@ -362,11 +363,13 @@ impl RepositoryClient {
         {
             // Token servers report bad credentials with various statuses (Docker Hub also uses
             // 429). Map them to 401 so that other credentials are tried.
-            Err(RegistryError::Status { status, .. })
+            Err(RegistryError::Status { status, mut reason, host, .. })
                 if status.is_client_error()
                     && (credential.is_some() || status != StatusCode::TOO_MANY_REQUESTS) =>
             {
-                Err(RegistryError::Status { status: StatusCode::UNAUTHORIZED, reason: None })
+                reason.iter_mut().for_each(|reason| reason.code.clear());
+                let status = StatusCode::UNAUTHORIZED;
+                Err(RegistryError::Status { status, reason, host, retry_after: None })
             }
             outcome => outcome,
         }?;
@@ -456,11 +459,12 @@ async fn check_status(response: Response) -> Result<Response, RegistryError> {
     if status.is_success() {
         return Ok(response);
     }
+    let url = response.url().clone();
+    let headers = response.headers().clone();
     // The status is enough if the body cannot be read.
-    Err(RegistryError::from_response(
-        status,
-        &read_body(response, "error response", MAX_ERROR_BODY_BYTES).await.unwrap_or_default(),
-    ))
+    let body =
+        read_body(response, "error response", MAX_ERROR_BODY_BYTES).await.unwrap_or_default();
+    Err(RegistryError::from_response(&url, status, &headers, &body))
 }
 
 async fn read_body(

@@ -1,13 +1,12 @@
-//! Registry credentials from image pull Secrets and from Docker's `config.json` (in
-//! `$DOCKER_CONFIG` or `~/.docker`).
+//! Registry credentials from image pull Secrets and from the logins of Podman and Docker.
 //!
-//! Only the node's own file can name credential helpers; a Secret never runs a program. Secrets are
+//! Only the node's own files can name credential helpers; a Secret never runs a program. Secrets are
 //! not logged or printed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use base64::Engine;
@@ -29,7 +28,7 @@ struct DockerConfig {
     auths: BTreeMap<String, Auth>,
 }
 
-/// The `config.json` of the user that this process runs as.
+/// An `auth.json` or `config.json` of the user that this process runs as.
 #[derive(Deserialize, Default)]
 #[serde(default, rename_all = "camelCase")]
 struct NodeConfig {
@@ -39,18 +38,29 @@ struct NodeConfig {
 }
 
 impl NodeConfig {
-    fn load() -> Result<Self, String> {
-        let directory = std::env::var_os("DOCKER_CONFIG")
-            .filter(|directory| !directory.is_empty())
-            .map(PathBuf::from);
+    /// Returns the files in the order of containers-auth.json(5).
+    fn list_paths() -> impl Iterator<Item = PathBuf> {
+        let read = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
         // Not only `$HOME`: system services have none.
-        let Some(directory) =
-            directory.or_else(|| std::env::home_dir().map(|home| home.join(".docker")))
-        else {
-            return Ok(Self::default());
+        let in_home = |name| Some(std::env::home_dir()?.join(name));
+        let podman = |directory: PathBuf| directory.join("containers/auth.json");
+        let without_session = || {
+            let uid = rustix::process::getuid().as_raw();
+            // Only root may be able to enter this directory.
+            Some(PathBuf::from(format!("/run/containers/{uid}/auth.json"))).filter(|it| it.exists())
         };
-        let path = directory.join("config.json");
-        match std::fs::read(&path) {
+        let paths = [
+            read("REGISTRY_AUTH_FILE")
+                .or_else(|| read("XDG_RUNTIME_DIR").map(podman))
+                .or_else(without_session),
+            read("XDG_CONFIG_HOME").or_else(|| in_home(".config")).map(podman),
+            read("DOCKER_CONFIG").or_else(|| in_home(".docker")).map(|it| it.join("config.json")),
+        ];
+        paths.into_iter().flatten()
+    }
+
+    fn load(path: &Path) -> Result<Self, String> {
+        match piecework_text::read(path) {
             // The decoder's message may quote a secret.
             Ok(bytes) if !bytes.trim_ascii().is_empty() => go_json::decode(&bytes, FIELDS)
                 .map_err(|_| format!("{} is malformed", path.display())),
@@ -119,23 +129,28 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// Returns this keyring's credentials for an image, then those of the node's credential helper,
-    /// then the node's `auths`. Nothing is cached, so a helper can renew short-lived credentials.
+    /// Returns this keyring's credentials for an image, then the helper's and the `auths` of each of
+    /// the node's files. Nothing is cached, so a helper can renew short-lived credentials.
     pub async fn resolve(&self, registry: &str, repository: &str) -> ResolvedCredentials {
-        let (config, mut warning) = match NodeConfig::load() {
-            Ok(config) => (config, None),
-            Err(warning) => (NodeConfig::default(), Some(warning)),
-        };
         let mut credentials = self.find_candidates(registry, repository);
-        if let Some(program) = config.find_helper(registry) {
-            match credential_helper::fetch_credential(&program, registry).await {
-                Ok(credential) => credentials.extend(credential),
-                Err(error) => warning = Some(format!("the credential helper {program} {error}")),
+        let mut warning = None;
+        for path in NodeConfig::list_paths() {
+            let config = NodeConfig::load(&path).unwrap_or_else(|problem| {
+                warning = Some(problem);
+                NodeConfig::default()
+            });
+            if let Some(program) = config.find_helper(registry) {
+                match credential_helper::fetch_credential(&program, registry).await {
+                    Ok(credential) => credentials.extend(credential),
+                    Err(error) => {
+                        warning = Some(format!("the credential helper {program} {error}"))
+                    }
+                }
             }
+            let mut stored = Keyring::default();
+            stored.add(config.auths);
+            credentials.extend(stored.find_candidates(registry, repository));
         }
-        let mut stored = Keyring::default();
-        stored.add(config.auths);
-        credentials.extend(stored.find_candidates(registry, repository));
         let mut seen = BTreeSet::new();
         credentials.retain(|credential| seen.insert(credential.clone()));
         ResolvedCredentials { credentials, warning }

@@ -1,11 +1,23 @@
 //! Registry errors, their retry classification and their user-facing messages.
 
+use std::time::Duration;
+
+use jiff::fmt::rfc2822::DateTimeParser;
 use piecework_proxy::Proxy;
 use piecework_telemetry::format_error_chain;
-use reqwest::StatusCode;
+use reqwest::{
+    StatusCode, Url,
+    header::{DATE, HeaderMap, RETRY_AFTER},
+};
 use serde::Deserialize;
 
-use crate::problem::{DENIED, NOT_FOUND};
+use crate::{
+    limits::{MAX_QUOTED_CHARS, MAX_RETRY_AFTER},
+    problem::{DENIED, NOT_FOUND},
+};
+
+/// A longer wait for a registry is logged.
+const SILENT_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A failed registry request.
 #[derive(Debug, thiserror::Error)]
@@ -13,7 +25,13 @@ pub enum RegistryError {
     #[error(transparent)]
     Request(#[from] reqwest::Error),
     #[error("status {status}")]
-    Status { status: StatusCode, reason: Option<ErrorDetail> },
+    Status {
+        status: StatusCode,
+        reason: Option<ErrorDetail>,
+        /// Who has responded: the registry, its token service or the target of a redirect.
+        host: String,
+        retry_after: Option<Duration>,
+    },
     #[error("{0}")]
     Other(String),
 }
@@ -21,22 +39,27 @@ pub enum RegistryError {
 /// One of a body's `errors` (OCI distribution specification 1.1, "Error Codes").
 #[derive(Debug, Deserialize)]
 pub struct ErrorDetail {
-    code: String,
+    pub code: String,
     #[serde(default)]
     message: String,
 }
 
 impl RegistryError {
     /// Builds an error from an unsuccessful response.
-    pub fn from_response(status: StatusCode, body: &[u8]) -> Self {
-        #[derive(Deserialize)]
+    pub fn from_response(url: &Url, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
         struct Body {
             errors: Vec<ErrorDetail>,
+            /// The form of Docker Hub's token service.
+            details: Option<serde_json::Value>,
         }
-        let reason = serde_json::from_slice::<Body>(body)
-            .ok()
-            .and_then(|body| body.errors.into_iter().next());
-        RegistryError::Status { status, reason }
+        let Body { errors, details } = serde_json::from_slice(body).unwrap_or_default();
+        let reason = errors.into_iter().next().or_else(|| {
+            Some(ErrorDetail { code: String::new(), message: details?.as_str()?.to_owned() })
+        });
+        let host = url[url::Position::BeforeHost..url::Position::AfterPort].to_owned();
+        RegistryError::Status { status, reason, host, retry_after: parse_retry_after(headers) }
     }
 
     /// Returns whether a blob request is worth retrying. This includes 401, since the manifest was
@@ -44,6 +67,7 @@ impl RegistryError {
     pub fn is_retryable(&self) -> bool {
         match self {
             RegistryError::Request(_) => true,
+            _ if self.asks_for_long_wait() => false,
             RegistryError::Status { status, .. } => {
                 *status == StatusCode::UNAUTHORIZED
                     || status.is_server_error()
@@ -54,15 +78,31 @@ impl RegistryError {
         }
     }
 
-    /// Returns whether the registry is overloaded: the statuses that containerd retries.
+    /// Returns whether the registry is briefly overloaded: the statuses that containerd retries.
     pub fn is_overload(&self) -> bool {
-        matches!(
-            self,
-            RegistryError::Status { status, .. } if matches!(
-                status.as_u16(),
-                408 | 429 | 500 | 503 | 504
+        !self.asks_for_long_wait()
+            && matches!(
+                self,
+                RegistryError::Status { status, .. } if matches!(
+                    status.as_u16(),
+                    408 | 429 | 500 | 503 | 504
+                )
             )
-        )
+    }
+
+    fn asks_for_long_wait(&self) -> bool {
+        matches!(self, Self::Status { retry_after: Some(delay), .. } if *delay > MAX_RETRY_AFTER)
+    }
+
+    /// Sleeps for `delay`, or longer if the registry has asked for that.
+    pub async fn wait_for_retry(&self, mut delay: Duration) {
+        if let Self::Status { retry_after: Some(asked), host, .. } = self {
+            delay = delay.max(*asked);
+            if *asked > SILENT_RETRY_DELAY {
+                tracing::warn!("waiting for {} s, as the registry {host} asks", asked.as_secs());
+            }
+        }
+        tokio::time::sleep(delay).await;
     }
 
     /// Returns whether access was denied, so that other credentials may succeed.
@@ -79,7 +119,7 @@ impl RegistryError {
     }
 
     fn has_status_or_code(&self, statuses: &[StatusCode], codes: &[&str]) -> bool {
-        let RegistryError::Status { status, reason } = self else { return false };
+        let RegistryError::Status { status, reason, .. } = self else { return false };
         statuses.contains(status)
             || reason.as_ref().is_some_and(|reason| codes.contains(&reason.code.as_str()))
     }
@@ -87,6 +127,22 @@ impl RegistryError {
     /// Formats the error for users. Statuses include their standard reason phrase, which tools such
     /// as Airflow match to decide whether to keep waiting for a Pod.
     pub fn explain(&self, registry: &str) -> String {
+        let mut text = self.summarize(registry);
+        let Self::Status { reason, host, retry_after, .. } = self else { return text };
+        let message = reason.as_ref().map_or("", |reason| reason.message.trim());
+        if !message.is_empty() {
+            let quoted = String::from_iter(message.chars().take(MAX_QUOTED_CHARS));
+            text += &format!("; {host} says {quoted:?}");
+        } else if host != registry {
+            text += &format!("; the response came from {host}");
+        }
+        if let Some(delay) = retry_after {
+            text += &format!("; it asks to try again in {} s", delay.as_secs());
+        }
+        text
+    }
+
+    fn summarize(&self, registry: &str) -> String {
         if let RegistryError::Request(error) = self
             && let Some(explanation) = explain_connection_error(error, registry)
         {
@@ -116,7 +172,7 @@ impl RegistryError {
             _ if self.is_denied() => {
                 format!(
                     "{NOT_FOUND} {registry}, or {DENIED}: check the name, \
-                     or log in with `docker login {registry}`"
+                     or log in with `docker login {registry}` or `podman login {registry}`"
                 )
             }
             _ if self.has_status_or_code(
@@ -126,23 +182,25 @@ impl RegistryError {
             {
                 NOT_FOUND.to_owned()
             }
-            RegistryError::Status { status, reason } => {
-                let detail = reason
-                    .as_ref()
-                    .map(|reason| format!(": {}", reason.message))
-                    .unwrap_or_default();
-                match self.is_rate_limited() {
-                    true => format!(
-                        "the registry {registry} is rate-limiting pulls ({}){detail}",
-                        StatusCode::TOO_MANY_REQUESTS
-                    ),
-                    false => {
-                        format!("the registry {registry} responded with status {status}{detail}")
-                    }
-                }
+            _ if self.is_rate_limited() => format!(
+                "the registry {registry} is rate-limiting pulls ({})",
+                StatusCode::TOO_MANY_REQUESTS
+            ),
+            RegistryError::Status { status, .. } => {
+                format!("the registry {registry} responded with status {status}")
             }
         }
     }
+}
+
+/// Reads seconds or a date (RFC 9110, 10.2.3). A date counts from the registry's own `Date`.
+fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let value = headers.get(RETRY_AFTER)?;
+    if let Ok(seconds) = value.to_str().ok()?.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let parse = |date| DateTimeParser::new().parse_timestamp(date).ok();
+    parse(value)?.duration_since(parse(headers.get(DATE)?)?).try_into().ok()
 }
 
 /// Returns the innermost error. Those around a failed connection only repeat the request.
@@ -212,5 +270,34 @@ fn find_tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'
     match error.downcast_ref::<std::io::Error>() {
         Some(wrapper) => find_tls_error(wrapper.get_ref()?),
         None => error.downcast_ref().or_else(|| find_tls_error(error.source()?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_retry_waits_as_long_as_the_registry_asks() {
+        let url = "https://example.com".parse().unwrap();
+        for (value, seconds) in [
+            ("3", 3),
+            ("0", 1),
+            ("Sun, 06 Nov 1994 08:49:57 GMT", 20),
+            ("Sun, 06 Nov 1994 08:00:00 GMT", 1),
+            ("soon", 1),
+        ] {
+            let headers = [(RETRY_AFTER, value), (DATE, "Sun, 06 Nov 1994 08:49:37 GMT")];
+            let headers =
+                HeaderMap::from_iter(headers.map(|(name, it)| (name, it.parse().unwrap())));
+            let error =
+                RegistryError::from_response(&url, StatusCode::TOO_MANY_REQUESTS, &headers, b"");
+            assert!(error.is_overload() && error.is_retryable(), "{value}");
+            let start = Instant::now();
+            error.wait_for_retry(Duration::from_secs(1)).await;
+            assert_eq!(start.elapsed().as_secs(), seconds, "{value}");
+        }
     }
 }

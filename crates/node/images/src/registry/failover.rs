@@ -177,14 +177,21 @@ impl EndpointClients {
         F: Future<Output = Result<T, Error>>,
     {
         let mut index = self.accepted.load(Relaxed);
+        let mut first_denial = None;
         loop {
             match request(self.repositories[index].clone()).await {
                 Ok(value) => {
                     self.accepted.store(index, Relaxed);
                     return Ok(value);
                 }
-                Err(Error::Denied { .. }) if index + 1 < self.repositories.len() => index += 1,
-                Err(mut error) => {
+                Err(error @ Error::Denied { .. }) if index + 1 < self.repositories.len() => {
+                    first_denial.get_or_insert(error);
+                    index += 1;
+                }
+                Err(error) => {
+                    // What is wrong with the best credentials says more than that some are needed.
+                    let is_denied = matches!(error, Error::Denied { .. });
+                    let mut error = first_denial.filter(|_| is_denied).unwrap_or(error);
                     if let Some(warning) = &self.warning {
                         append_note(&mut error, warning);
                     }

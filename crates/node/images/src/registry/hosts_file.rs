@@ -97,7 +97,9 @@ impl HostsFile {
             return Ok(Self::default());
         };
         let path = directory.join("hosts.toml");
-        match fs::read_to_string(&path) {
+        match fs::File::open(&path)
+            .and_then(|file| io::read_to_string(piecework_text::decode(file)))
+        {
             Ok(text) if !text.is_empty() => Self::parse(&text, &directory).map_err(|reason| {
                 Error::Invalid(format!("{} is invalid: {reason}", path.display()))
             }),

@@ -57,17 +57,36 @@ impl ReferenceIndex {
             .max_by_key(|(_, entry)| (!entry.pulled, entry.sequence))
     }
 
+    /// Returns `REPOSITORY@DIGEST` for the pulls of a manifest. The oldest of a repository comes
+    /// first, so that a build that changes only attestations does not rename the image.
+    fn list_digests(&self, manifest: &str) -> Vec<String> {
+        let entries = self.references.iter().filter(|(_, entry)| entry.manifest == manifest);
+        let named =
+            entries.filter_map(|(name, it)| Some((Reference::parse(name).ok()?.name(), it)));
+        let (mut pulled, imported): (Vec<_>, Vec<_>) = named.partition(|(_, entry)| entry.pulled);
+        // What is kept of an earlier import has no more of a registry than the current one.
+        pulled.retain(|(name, _)| imported.iter().all(|(other, _)| other != name));
+        pulled.sort_by_key(|(name, entry)| (name.clone(), entry.sequence));
+        let mut digests =
+            Vec::from_iter(pulled.iter().map(|(name, entry)| format!("{name}@{}", entry.digest)));
+        let mut seen = BTreeSet::new();
+        digests.retain(|digest| seen.insert(digest.clone()));
+        digests
+    }
+
     /// Sets a reference. A Job may be pinned to the import that it replaces, which therefore stays
-    /// as `REPOSITORY@DIGEST` until the disk fills up, like a pulled image.
+    /// as `REPOSITORY@DIGEST` until the disk fills up, like a pulled image. So does the digest of
+    /// an index that has changed around the same manifest, by which results know their image.
     fn insert(&mut self, name: &str, entry: ReferenceEntry) {
         let repository = Reference::parse(name).map(|parsed| parsed.name()).unwrap_or_default();
         let own = format!("{repository}@{}", entry.digest);
         if !entry.pulled {
             self.references.retain(|name, kept| !kept.pulled || *name != own);
         }
+        let manifest = entry.manifest.clone();
         if let Some(old) = self.references.insert(name.to_owned(), entry) {
             let kept = format!("{repository}@{}", old.digest);
-            if !old.pulled && kept != own {
+            if (!old.pulled || old.manifest == manifest) && kept != own {
                 self.references.entry(kept).or_insert(ReferenceEntry { pulled: true, ..old });
             }
         }
@@ -607,18 +626,13 @@ impl ContentStore {
         let target =
             || index.references.iter().filter(|(_, target)| target.manifest == manifest_digest);
         let references = target().map(|(name, _)| name.clone()).collect();
-        let digests = target().filter(|(_, target)| target.pulled).filter_map(|(name, target)| {
-            let reference = Reference::parse(name).ok()?;
-            Some(format!("{}@{}", reference.name(), target.digest))
-        });
-        let digests = digests.collect::<BTreeSet<String>>().into_iter().collect();
         let size_bytes =
             manifest.layers.iter().map(|l| l.size).fold(manifest.config.size, u64::saturating_add);
         let pulled = target().all(|(_, target)| target.pulled);
         Ok(Image {
             id: manifest.config.digest,
             references,
-            digests,
+            digests: index.list_digests(manifest_digest),
             size_bytes,
             layers,
             config: configuration.to_image_config(),

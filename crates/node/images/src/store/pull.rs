@@ -84,15 +84,42 @@ pub async fn pull(
 ///
 /// Fails if no endpoint serves the image.
 pub async fn resolve_digest(reference: &Reference) -> Result<String, Error> {
-    let name = reference.registry.clone();
+    ImagePuller::for_user(reference, &Keyring::default()).await?.resolve().await
+}
+
+/// Returns the sorted digests of the manifests behind `reference`, without attestations.
+pub async fn list_platform_manifests(reference: &Reference) -> Result<Vec<String>, Error> {
     let keyring = Keyring::default();
-    let endpoints = run_read(move || RegistryConfig::default().find_endpoints(&name)).await?;
-    let endpoints = Failover::new(reference, &keyring, endpoints);
-    let puller = ImagePuller { endpoints, reference, usable_blobs: None };
-    puller.resolve().await
+    let puller = ImagePuller::for_user(reference, &keyring).await?;
+    let fetch = |repository| puller.fetch_document(repository, &reference.version);
+    let (digest, _, document) = puller.endpoints.run(Capability::Pull, fetch).await?;
+    let ManifestOrIndex::Index(index) = document else { return Ok(vec![digest]) };
+    let images = index.manifests.into_iter().filter(|entry| !entry.is_attestation());
+    Ok(BTreeSet::from_iter(images.map(|entry| entry.digest)).into_iter().collect())
 }
 
 async fn pull_from_engine(content: &ContentStore, image: &EngineImage) -> Result<Image, Error> {
+    copy_from_engine(content, image, |content, image, guard, manifest| {
+        content.commit_image(guard, manifest, &image.id, &[image.to_string()], true)
+    })
+    .await
+}
+
+/// Returns the digest of the configuration of an engine's image. It unpacks no layer, and so needs
+/// no privileges. Its blobs are garbage unless a node goes on to use the image.
+pub async fn read_engine_id(content: &ContentStore, image: &EngineImage) -> Result<String, Error> {
+    copy_from_engine(content, image, |content, _, _, manifest| {
+        Ok(content.read_manifest(manifest)?.0.config.digest)
+    })
+    .await
+}
+
+/// Stores the blobs of an engine's image, and calls `finish` with the digest of its manifest.
+async fn copy_from_engine<T: Send + 'static>(
+    content: &ContentStore,
+    image: &EngineImage,
+    finish: fn(&ContentStore, &EngineImage, &AddGuard, &str) -> Result<T, Error>,
+) -> Result<T, Error> {
     // Without the lock, another process would remove the archive as a leftover.
     let _guard = lock(content).await?;
     let archive = content.create_temporary_file()?;
@@ -101,7 +128,7 @@ async fn pull_from_engine(content: &ContentStore, image: &EngineImage) -> Result
     let image = image.clone();
     run_blocking(move || {
         let commit = |guard: &AddGuard, manifest: &str, _: &str, _: &[String]| {
-            content.commit_image(guard, manifest, &image.id, &[image.to_string()], true)
+            finish(&content, &image, guard, manifest)
         };
         // An archive that was saved by ID has no name, and `commit` does not use this one.
         let naming = Naming::Reference("unnamed".into());
@@ -276,7 +303,15 @@ fn split_version(version: &Version) -> (&str, Capability) {
     }
 }
 
-impl ImagePuller<'_> {
+impl<'a> ImagePuller<'a> {
+    /// Uses this host's `hosts.toml` files instead of a node's settings.
+    async fn for_user(reference: &'a Reference, keyring: &'a Keyring) -> Result<Self, Error> {
+        let name = reference.registry.clone();
+        let endpoints = run_read(move || RegistryConfig::default().find_endpoints(&name)).await?;
+        let endpoints = Failover::new(reference, keyring, endpoints);
+        Ok(Self { endpoints, reference, usable_blobs: None })
+    }
+
     fn to_pull_error(&self, repository: &RepositoryClient, failure: &RegistryError) -> Error {
         let reference = self.reference.to_string();
         let message = repository.explain(failure);
@@ -459,7 +494,7 @@ impl ImagePuller<'_> {
                         total,
                         "blob request failed; retrying"
                     );
-                    tokio::time::sleep(delay).await;
+                    failure.wait_for_retry(delay).await;
                     continue;
                 }
                 Ok(partial) if partial.status() == StatusCode::PARTIAL_CONTENT => partial,

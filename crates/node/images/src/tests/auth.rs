@@ -261,3 +261,53 @@ async fn limits_response_size() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+async fn describe_refusal(registry: &str) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(directory.path()).unwrap();
+    let reference = format!("{registry}/a:1");
+    store.pull_with(&reference, keyring(registry, ROBOT)).await.unwrap_err().to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_quotes_the_answer_to_the_credentials() {
+    let registry = serve(|_, authorization, stream| match authorization {
+        Some(_) => reply(
+            stream,
+            "403 Forbidden",
+            br#"{"errors": [{"code": "DENIED", "message": "Your token has\u001b expired"}]}"#,
+        ),
+        None => reply(
+            stream,
+            "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"",
+            br#"{"errors": [{"code": "UNAUTHORIZED", "message": "authentication required"}]}"#,
+        ),
+    });
+    let error = describe_refusal(&registry).await;
+    let expected = format!(r#"; {registry} says "Your token has\u{{1b}} expired""#);
+    assert!(error.contains("access is denied") && error.contains(&expected), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_of_the_token_service_names_its_host() {
+    let tokens = serve(|_, _, stream| {
+        reply(stream, "403 Forbidden", br#"{"details": "accept the license"}"#)
+    });
+    let head = challenge(&tokens);
+    let error = describe_refusal(&serve(move |_, _, stream| reply(stream, &head, b""))).await;
+    assert!(error.contains(&format!(r#"; {tokens} says "accept the license""#)), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_registry_that_asks_for_a_long_wait_is_asked_once() {
+    let (sender, requests) = std::sync::mpsc::channel();
+    let registry = serve(move |path, _, stream| {
+        if path.contains("/manifests/") {
+            sender.send(()).unwrap();
+        }
+        reply(stream, "429 Too Many Requests\r\nRetry-After: 3600", b"");
+    });
+    let error = describe_refusal(&registry).await;
+    assert!(error.contains("it asks to try again in 3600 s"), "{error}");
+    assert_eq!(requests.try_iter().count(), 1);
+}

@@ -20,6 +20,15 @@ fn configure(root: &Path, namespace: &str, hosts: &str) -> RegistryConfig {
     RegistryConfig { hosts_dirs: vec![root.to_owned()], ..RegistryConfig::default() }
 }
 
+#[test]
+fn a_hosts_file_may_be_saved_as_utf_16() {
+    let root = tempfile::tempdir().unwrap();
+    let config = configure(root.path(), "r", "");
+    let text = "\u{feff}server = 'https://mirror'".encode_utf16().flat_map(u16::to_le_bytes);
+    fs::write(root.path().join("r/hosts.toml"), Vec::from_iter(text)).unwrap();
+    assert_eq!(config.find_endpoints("r").unwrap()[0].host, "mirror");
+}
+
 /// Pulls `registry.invalid/a:1` into a new store.
 async fn pull(root: &Path, hosts: &str, secrets: Keyring) -> Result<Image, Error> {
     let store = ImageStore::open(&tempfile::tempdir_in(root).unwrap().keep()).unwrap();

@@ -314,7 +314,7 @@ async fn reports_registry_errors() {
         (
             "429 Too Many Requests",
             r#"{"errors":[{"code":"TOOMANYREQUESTS","message":"slow down"}]}"#,
-            "is rate-limiting pulls (429 Too Many Requests): slow down",
+            r#"says "slow down""#,
         ),
         ("500 Internal Server Error", "oops", "responded with status 500"),
         ("503 Service Unavailable", "", "responded with status 503 Service Unavailable"),

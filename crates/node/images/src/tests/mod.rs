@@ -10,3 +10,4 @@ mod layouts;
 mod registry;
 mod server;
 mod unpacking;
+mod versions;
