@@ -13,7 +13,8 @@ pub fn list_runs(flags: &ServerFlags) -> Vec<LiveRun> {
 
 /// Builds a client for the temporary server of `run`.
 pub async fn connect(run: &LiveRun) -> anyhow::Result<kube::Client> {
-    interactive::connect(load_config(&run.directory.join("kubeconfig")).await?)
+    let config = load_config(&run.directory.join("kubeconfig")).await?;
+    interactive::connect_to_process(config, Some(run.info.pid.cast_signed()))
 }
 
 /// Tells the user of a command that looks elsewhere how to reach the objects of `run`.

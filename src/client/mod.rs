@@ -13,6 +13,7 @@ pub(crate) mod offline;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
 pub(crate) mod selection;
+pub(crate) mod silence;
 mod transport;
 
 use piecework_cli::terminal::Terminal;

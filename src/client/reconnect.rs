@@ -9,8 +9,11 @@ use piecework_client::untyped::describe_request_error;
 use tokio::sync::Mutex;
 use tower::BoxError;
 
-use super::{interactive::connect, kubeconfig::load_config};
-use crate::{personal::launch, team::client::sign_in};
+use super::{interactive::connect_to_process, kubeconfig::load_config, silence::NoResponse};
+use crate::{
+    personal::{launch, record::find_pid},
+    team::client::sign_in,
+};
 
 /// Where a local server's current address and credentials are. A user's own kubeconfig is never
 /// reloaded, because its current context may now name another cluster.
@@ -35,7 +38,10 @@ impl LocalServer {
                 let client = current.lock().await.clone();
                 let mut result = client.send(Request::from_parts(head, body)).await;
                 let status = result.as_ref().ok().map(|response| response.status());
-                if status.is_none_or(|status| status == StatusCode::UNAUTHORIZED) {
+                // A new client would wait for a silent server all over again.
+                let is_silent =
+                    matches!(&result, Err(kube::Error::Service(error)) if error.is::<NoResponse>());
+                if !is_silent && status.is_none_or(|status| status == StatusCode::UNAUTHORIZED) {
                     if let Self::DataDir(path) = server.clone() {
                         // In a task, because a start that is given up would lead to a second one.
                         let start = tokio::spawn(async move { launch::revive(&path).await });
@@ -58,7 +64,9 @@ impl LocalServer {
 
     async fn connect(&self) -> anyhow::Result<kube::Client> {
         match self {
-            Self::DataDir(path) => connect(load_config(&path.join("kubeconfig")).await?),
+            Self::DataDir(path) => {
+                connect_to_process(load_config(&path.join("kubeconfig")).await?, find_pid(path))
+            }
             Self::Team => sign_in().await?.context("no team server")?.connect().await,
         }
     }

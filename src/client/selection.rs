@@ -17,7 +17,7 @@ use piecework_explain::text::quote;
 use piecework_jobs::submit::request::ServerName;
 
 use super::{
-    interactive::connect,
+    interactive::connect_to_process,
     kubeconfig::{convert_kubeconfig, load_config, read_kubeconfig},
     left_behind::LeftBehind,
     local_jobs::LocalHistory,
@@ -29,7 +29,7 @@ use crate::{
     personal::{
         self,
         launch::{self, Purpose},
-        record::{ServerState, read_state},
+        record::{ServerState, find_pid, read_state},
     },
     team::{Login, client::sign_in},
 };
@@ -243,7 +243,7 @@ async fn select_kubeconfig(flags: &ServerFlags) -> anyhow::Result<Selection> {
     let kubeconfig = read_kubeconfig(flags.kubeconfig.as_deref(), flags.context.as_deref())?;
     let context = kubeconfig.current_context.clone().unwrap_or_default();
     let config = convert_kubeconfig(kubeconfig).await.context("cannot use the kubeconfig")?;
-    let connection = open(config, format!("context {context}"))?;
+    let connection = open(config, format!("context {context}"), None)?;
     Ok(Selection::Server(Box::new(Connection {
         option: Some(format!("--context {}", quote(&context))),
         ..connection
@@ -312,7 +312,7 @@ async fn probe_server(directory: &Path) -> anyhow::Result<Option<Connection>> {
         true => "personal server".to_owned(),
         false => format!("server of {}", directory.display()),
     };
-    let connection = open(load_config(&file).await?, label)?;
+    let connection = open(load_config(&file).await?, label, find_pid(directory))?;
     let request = http::Request::get("/livez").body(kube::client::Body::empty())?;
     if let Ok(Err(error)) =
         tokio::time::timeout(PROBE_TIMEOUT, connection.client.send(request)).await
@@ -327,7 +327,7 @@ async fn probe_server(directory: &Path) -> anyhow::Result<Option<Connection>> {
     }))
 }
 
-fn open(config: kube::Config, label: String) -> anyhow::Result<Connection> {
+fn open(config: kube::Config, label: String, pid: Option<i32>) -> anyhow::Result<Connection> {
     let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
-    Ok(Connection::new(connect(config)?, Some(ServerName { url, label })))
+    Ok(Connection::new(connect_to_process(config, pid)?, Some(ServerName { url, label })))
 }

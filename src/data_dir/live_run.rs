@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -84,8 +83,7 @@ impl LiveRun {
 
     /// Returns whether its process is stopped, as by Ctrl-Z, so that its server cannot answer.
     pub fn is_stopped(&self) -> bool {
-        let stat = Process::new(self.info.pid.cast_signed()).and_then(|process| process.stat());
-        stat.is_ok_and(|stat| stat.state == 'T')
+        crate::client::silence::is_stopped(self.info.pid.cast_signed())
     }
 
     /// Names the run in a message.

@@ -113,7 +113,7 @@ async fn wait_for_lock(attempt: impl Fn() -> Result<(), TryLockError>) -> io::Re
 }
 
 /// Awaits `work`, and says what it is waiting for if that takes unusually long.
-async fn explain_if_slow<T>(work: impl Future<Output = T>, subject: &str) -> T {
+pub async fn explain_if_slow<T>(work: impl Future<Output = T>, subject: &str) -> T {
     let mut work = std::pin::pin!(work);
     if let Ok(result) = tokio::time::timeout(SILENT_WAIT, &mut work).await {
         return result;

@@ -132,6 +132,11 @@ pub fn read_state(data_dir: &Path) -> anyhow::Result<Option<ServerState>> {
     Ok(ServerRecord::read(data_dir)?.map(|record| record.state))
 }
 
+/// Returns the process ID of the directory's server, if that is known to be running.
+pub fn find_pid(data_dir: &Path) -> Option<i32> {
+    Some(ServerRecord::read_running(data_dir).ok()??.process.pid)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

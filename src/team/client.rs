@@ -19,6 +19,7 @@ use crate::{
     client::{interactive::connect, kubeconfig::convert_kubeconfig},
     config, data_dir,
     host::default_node_name,
+    personal::explain_if_slow,
 };
 
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -47,7 +48,8 @@ pub async fn sign_in() -> Result<Option<Login>, SignInError> {
             tokio::time::sleep(BUSY_RETRY_DELAY).await;
         }
     };
-    let reason = match timeout(SIGN_IN_TIMEOUT, attempts).await {
+    let reason = match timeout(SIGN_IN_TIMEOUT, explain_if_slow(attempts, "the team server")).await
+    {
         Ok(Ok(reply)) => return reply.map(Some),
         Ok(Err(error)) if is_absent || error.kind() == ErrorKind::ConnectionRefused => {
             "it is stopped".into()

@@ -233,3 +233,25 @@ fn a_schedule_changes_only_as_asked() {
     let script = include_str!("personal/a_schedule_changes_only_as_asked.bash");
     check(&Shell::new(Account::Root), script);
 }
+
+#[host_test(Root)]
+fn commands_name_a_server_whose_process_is_stopped() {
+    let script = r#"
+        piecework submit --name a --host -- sh -c "$gate"
+        eventually 'test -e started'
+        piecework wait a 2> wait.log &
+        waiting=$!
+        pid=$(server_pid)
+        kill -STOP $pid
+        piecework queue > queue.out 2> queue.log &
+        for log in wait.log queue.log; do
+            eventually "grep 'has not responded.*kill -CONT $pid' $log"
+        done
+        kill -CONT $pid
+        wait $!
+        grep -w a queue.out
+        touch go
+        wait $waiting
+    "#;
+    check(&Shell::new(Account::Rootless), script);
+}

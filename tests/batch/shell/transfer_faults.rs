@@ -89,8 +89,10 @@ fn items_over_the_quota_hold_up_no_others_and_can_be_cancelled() {
             sh -c 'head -c 2M /dev/urandom > model'
         eventually 'piecework why a | grep "4 Pods.*--content-quota"'
         timeout 60 piecework run --attach $options -- touch model
+        timeout 150 piecework wait a 2> log &
+        eventually 'grep "job/a: items of 4 Pods wait to store.*--content-quota" log'
         piecework cancel a
-        exits 1 timeout 90 piecework wait a
+        exits 1 wait $!
         "#,
     );
     server.stop();

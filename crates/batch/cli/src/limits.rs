@@ -22,6 +22,8 @@ pub const INTERRUPTED_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MAX_CONCURRENT_WAITS: usize = 64;
 /// The time that `wait` has to look up its Jobs, even if `--timeout` is shorter.
 pub const WAIT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a Job may stay unchanged before `wait` looks for the reason.
+pub const WAIT_REASON_DELAY: Duration = Duration::from_secs(10);
 /// How often `wait` reads the record of a Job that it cannot watch.
 pub const RECORD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Jobs in the table of `history` without `--limit`.

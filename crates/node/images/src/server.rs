@@ -2,7 +2,7 @@
 //!
 //! An image's root is its manifest with the added key `blobs`. Its tags are normalized references.
 
-use std::{collections::BTreeMap, fmt, fs::File, path::Path, sync::Arc};
+use std::{collections::BTreeMap, fmt, fs::File, io, path::Path, sync::Arc};
 
 use futures::{
     StreamExt, TryStreamExt,
@@ -283,19 +283,21 @@ pub(crate) async fn send_blobs(
     let mut finished = 0;
     progress(name, 0, total);
     for (digest, size) in sizes {
-        let file = File::open(content.blob_path(&digest.to_string())?)
-            .map_err(|e| Error::io(format!("open the blob {digest} of {name}"), e))?;
-        let progress = progress.clone();
-        let name = name.to_owned();
-        let mut sent = finished;
-        let stream = stream_file(file)
-            .map_ok(move |chunk| {
+        let path = content.blob_path(&digest.to_string())?;
+        let open = || {
+            let file = File::open(&path).map_err(|error| {
+                io::Error::new(error.kind(), format!("open the blob {digest} of {name}: {error}"))
+            })?;
+            let progress = progress.clone();
+            let name = name.to_owned();
+            let mut sent = finished;
+            let stream = stream_file(file).inspect_ok(move |chunk| {
                 sent += chunk.len() as u64;
                 progress(&name, sent, total);
-                chunk
-            })
-            .boxed();
-        target.put(&digest, size, stream).await?;
+            });
+            io::Result::Ok(stream.boxed())
+        };
+        target.put_from(&digest, size, &open).await?;
         finished += size;
     }
     let bytes = serde_json::to_vec(&root).map_err(|e| Error::io("write a manifest", e.into()))?;

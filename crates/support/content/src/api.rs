@@ -3,7 +3,12 @@
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt, future::ready};
+use bytes::Bytes;
+use futures::{
+    StreamExt, TryStreamExt,
+    future::{pending, ready},
+    stream::{self, FuturesUnordered},
+};
 use http::{Method, Request, Response, header::CONTENT_LENGTH};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
@@ -14,7 +19,7 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::{
     Blob, BlobStore, BlobStream, Digest, Error, IDLE_TIMEOUT, Limits, Result, Tag,
-    blobs::{collect, fail_when_idle, verify},
+    blobs::{OpenBlob, collect, fail_when_idle, verify},
 };
 
 /// The `reason` of a 404 for a missing blob, tag or namespace. Any other means that the server does
@@ -28,6 +33,10 @@ pub const SHARED_NAMESPACE: &str = "kube-public";
 const DIGESTS_PER_REQUEST: usize = 20_000;
 /// How long a write may neither send nor receive. An upload can wait for its turn.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long an upload may make no progress before it gets a second connection.
+const SPARE_CONNECTION_DELAY: Duration = Duration::from_secs(10);
+/// The progress of an upload is seen in steps of this size, which even a slow link takes in time.
+const PROGRESS_BYTES: usize = 64 << 10;
 
 /// A list of digests or tags.
 #[derive(Serialize, Deserialize)]
@@ -153,11 +162,10 @@ impl ApiBlobs {
         let limit = if method == Method::GET { IDLE_TIMEOUT } else { RESPONSE_TIMEOUT };
         let request = Request::builder().method(method).uri(uri).body(body);
         let request = request.map_err(describe_failure)?;
-        let stall = async { while timeout(limit, progress.notified()).await.is_ok() {} };
         let response = tokio::select! {
             biased;
             response = self.client.send(request) => response.map_err(describe_failure)?,
-            () = stall => return Err(describe_failure(io::Error::from(io::ErrorKind::TimedOut))),
+            () = wait_for_stall(progress, limit) => return Err(describe_failure(io::Error::from(io::ErrorKind::TimedOut))),
         };
         if response.status().is_success() {
             return Ok(Ok(response));
@@ -205,6 +213,33 @@ impl BlobStore for ApiBlobs {
         }
     }
 
+    /// Keeps a stalled attempt going beside the next, because it may only be waiting for its turn or
+    /// for a slow link to empty its buffers.
+    async fn put_from(&self, digest: &Digest, size: u64, open: &OpenBlob<'_>) -> Result<()> {
+        let progress = Arc::new(Notify::new());
+        let mut attempts = FuturesUnordered::new();
+        let mut delay = SPARE_CONNECTION_DELAY;
+        loop {
+            let notifier = progress.clone();
+            let stream =
+                open()?.map_ok(split).try_flatten().inspect(move |_| notifier.notify_one());
+            let attempt = self.put(digest, size, stream.boxed());
+            let is_spare = !attempts.is_empty();
+            attempts.push(async move {
+                match attempt.await {
+                    // The first attempt may have reserved the last of the quota.
+                    Err(_) if is_spare => pending().await,
+                    result => result,
+                }
+            });
+            tokio::select! {
+                biased;
+                Some(result) = attempts.next() => return result,
+                () = wait_for_stall(&progress, delay) => delay *= 2,
+            }
+        }
+    }
+
     async fn get(&self, digest: &Digest) -> Result<Blob> {
         let found = self.find(Method::GET, "blobs", *digest).await?;
         let response = found.ok_or(Error::NotFound(*digest))?;
@@ -218,6 +253,15 @@ impl BlobStore for ApiBlobs {
         let response = self.send(Method::GET, "blobs", Body::empty()).await??;
         decode(response).await
     }
+}
+
+async fn wait_for_stall(progress: &Notify, limit: Duration) {
+    while timeout(limit, progress.notified()).await.is_ok() {}
+}
+
+fn split(bytes: Bytes) -> BlobStream {
+    let pieces = bytes.chunks(PROGRESS_BYTES).map(|piece| Ok(bytes.slice_ref(piece)));
+    stream::iter(Vec::from_iter(pieces)).boxed()
 }
 
 /// Returns a client whose only response has `stream` as its body. kube can send a streaming
@@ -246,4 +290,58 @@ async fn decode<T: DeserializeOwned>(response: Response<Body>) -> Result<T> {
 fn describe_failure(error: impl std::error::Error) -> Error {
     let causes = piecework_telemetry::format_error_chain(&error);
     Error::Unavailable(format!("a request to the content store failed: {causes}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+    use crate::RetryingStore;
+
+    /// Uploads 1 MiB to a server that pauses after each piece, and is silent on its first `silent`
+    /// connections. Returns the number of connections and the seconds that it took.
+    async fn upload(silent: usize, pause: Duration) -> (usize, u64) {
+        let connections = Arc::new(AtomicUsize::new(0));
+        let counter = connections.clone();
+        let server = tower::service_fn(move |request: Request<Body>| {
+            let is_silent = counter.fetch_add(1, Ordering::Relaxed) < silent;
+            async move {
+                if is_silent {
+                    pending::<()>().await;
+                }
+                let mut body = request.into_body().into_data_stream();
+                let mut size = 0;
+                while let Some(piece) = body.try_next().await? {
+                    size += piece.len();
+                    sleep(pause).await;
+                }
+                assert_eq!(size, 1 << 20);
+                Ok::<_, kube::Error>(Response::new(Body::empty()))
+            }
+        });
+        let blobs = ApiBlobs::new(kube::Client::new(server, "a"), "a");
+        let store = RetryingStore::new(Arc::new(blobs), Duration::ZERO);
+        let start = Instant::now();
+        store.put_bytes(vec![0; 1 << 20].into()).await.unwrap();
+        (connections.load(Ordering::Relaxed), start.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_connections_of_an_upload_are_replaced() {
+        assert_eq!(upload(1, Duration::ZERO).await, (2, 10));
+        assert_eq!(upload(2, Duration::ZERO).await, (3, 30));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_upload_is_sent_once() {
+        assert_eq!(upload(0, Duration::from_secs(9)).await, (1, 16 * 9));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_that_only_seems_silent_is_not_given_up() {
+        assert_eq!(upload(0, Duration::from_secs(15)).await, (2, 16 * 15));
+    }
 }

@@ -19,6 +19,9 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The bytes of a blob. `Error::from` recovers the [`Error`] of a store from a failed item.
 pub type BlobStream = BoxStream<'static, io::Result<Bytes>>;
 
+/// Streams a blob from its start, as often as it is called.
+pub type OpenBlob<'a> = dyn Fn() -> io::Result<BlobStream> + Sync + 'a;
+
 /// A blob that is being read.
 pub struct Blob {
     /// The length in bytes.
@@ -66,6 +69,12 @@ pub trait BlobStore: Send + Sync {
     /// Stores `size` bytes durably. Fails with [`Error::Mismatch`] or [`Error::Full`], and then
     /// stores nothing.
     async fn put(&self, digest: &Digest, size: u64, stream: BlobStream) -> Result<()>;
+
+    /// Like [`Self::put`], for bytes that can be read again, so that a silent connection can be
+    /// replaced.
+    async fn put_from(&self, digest: &Digest, size: u64, open: &OpenBlob<'_>) -> Result<()> {
+        self.put(digest, size, open()?).await
+    }
 
     /// Starts to read a blob, or fails with [`Error::NotFound`].
     async fn get(&self, digest: &Digest) -> Result<Blob>;

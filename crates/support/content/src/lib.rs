@@ -24,7 +24,9 @@ mod tag;
 mod tests;
 
 pub use api::ApiBlobs;
-pub use blobs::{Blob, BlobStore, BlobStream, IDLE_TIMEOUT, Limits, stream_bytes, stream_file};
+pub use blobs::{
+    Blob, BlobStore, BlobStream, IDLE_TIMEOUT, Limits, OpenBlob, stream_bytes, stream_file,
+};
 pub use bucket::{Bucket, Disk, Entry};
 pub use copy::copy_repositories;
 pub use digest::{Digest, Hasher};

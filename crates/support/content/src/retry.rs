@@ -60,7 +60,8 @@ impl BlobStore for RetryingStore {
 
     async fn put(&self, digest: &Digest, size: u64, stream: BlobStream) -> Result<()> {
         let bytes = collect(stream).await?;
-        self.retry(|| self.inner.put(digest, size, stream_bytes(bytes.clone()))).await
+        let open = || Ok(stream_bytes(bytes.clone()));
+        self.retry(|| self.inner.put_from(digest, size, &open)).await
     }
 
     async fn get(&self, digest: &Digest) -> Result<Blob> {

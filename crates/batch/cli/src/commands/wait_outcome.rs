@@ -212,10 +212,15 @@ pub async fn wait(
         let mut result = Ok(());
         if are_all_found && let Ok(job) = &mut found {
             let left = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(start.elapsed()));
-            result =
-                timeout(left, wait_for_end(context, job, progress)).await.unwrap_or_else(|_| {
+            let target = Resolved::from_object(Kind::Job, &job.job.metadata);
+            result = tokio::select! {
+                biased;
+                result = wait_for_end(context, job, progress) => result,
+                () = sleep(left) => {
                     Err(Failure::usage(format!("timed out waiting for job/{}", object.1)))
-                });
+                }
+                never = progress.explain_delays(context, target) => match never {},
+            };
             if job.outcome == JobOutcome::Complete && !job.has_history {
                 result = job.confirm(context, lookup_limit).await;
             }
