@@ -151,3 +151,34 @@ fn transfers_can_be_repeated_after_the_client_or_agent_is_killed() {
     ));
     server.stop();
 }
+
+#[host_test(Root, Program("/usr/bin/python3"))]
+fn output_and_files_arrive_through_connections_that_are_shorter() {
+    let shell = Shell::new(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    fs::write(shell.path("home/work/proxy.py"), include_str!("cutting_proxy.py")).unwrap();
+    shell.check(
+        r#"
+        trap 'kill $(jobs -p) || true; wait' EXIT
+        port=$(grep -oP 'https://127.0.0.1:\K\d+' ../data/kubeconfig)
+        python3 proxy.py $port > port &
+        eventually test -s port
+        sed "s/:$port/:$(cat port)/" ../data/kubeconfig > kubeconfig
+        mkdir source; touch source/input
+        head -c 12M /dev/urandom > big
+        piecework submit --name a --host --upload source --collect copy -- \
+            sh -c "tee copy < $PWD/big"
+        piecework wait a
+        unset PIECEWORK_DATA_DIR
+        export KUBECONFIG=$PWD/kubeconfig
+
+        piecework results a | cmp - big
+        [ $(($(paste -sd+ received))) -lt 20000000 ]
+        piecework results a --dir saved
+        cmp big saved/copy
+        piecework run --host -- cat big 2> log | cmp - big
+        if grep ServiceError log; then exit 1; fi
+        "#,
+    );
+    server.stop();
+}

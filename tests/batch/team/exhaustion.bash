@@ -168,6 +168,39 @@ print_too_much() {
   eventually 'piecework why greedy | tee why | grep budget'
 }
 
+# print_beyond_the_budget BYTES ITEMS PARALLELISM
+print_beyond_the_budget() {
+  head -c "$1" /dev/urandom >blob
+  # The pause lets the node measure items that have printed and still run.
+  piecework run --attach --host -j "$3" --array "1-$2" --shell -- 'cat blob; sleep 0.2' |
+    cksum >printed
+  for _ in $(seq "$2"); do cat blob; done | cksum | cmp - printed
+  kubectl get pods -o json | { ! grep Evicted; }
+}
+
+# shellcheck disable=SC2016
+reclaim_earlier_output() {
+  head -c 10M /dev/urandom >blob
+  piecework submit --name unread --host -- cat blob
+  piecework wait unread
+  for job in a b c d; do
+    piecework run --attach --name "$job" --host -- cat blob | cmp - blob
+  done
+  eventually 'for job in a b c d; do piecework results $job 2>&1 >/dev/null || true; done |
+    grep "to make room"'
+  piecework results unread | cmp - blob
+}
+
+# shellcheck disable=SC2016
+print_one_large_output() {
+  head -c 10M /dev/urandom >blob
+  script='for _ in $(seq 12); do cat blob; sleep 0.2; done'
+  piecework run --attach --host --shell -- "$script" | cksum >printed
+  sh -c "$script" | cksum | cmp - printed
+  piecework submit --name greedy --host -- yes
+  fails_once greedy budget
+}
+
 project_large_config_map() {
   head -c 1000000 /dev/zero | tr '\0' x >key
   kubectl create configmap large --from-file key

@@ -95,6 +95,46 @@ fn cache_directories_are_private_and_count_towards_the_budget() {
     call(&team.bob, "piecework kubeconfig; reuse_caches; fill_caches");
 }
 
+/// A budget, and the arguments of `print_beyond_the_budget`: an item's bytes, the items and `-j`.
+#[derive(Clone, Copy)]
+struct Sweep(&'static str, &'static str);
+
+impl Variant for Sweep {
+    const ALL: &[(&str, Self)] = &[
+        ("small_items_in_parallel", Self("50Mi", "2000000 60 2")),
+        ("small_items", Self("50Mi", "2000000 60 1")),
+        ("medium_items", Self("150Mi", "5000000 40 1")),
+        ("large_items", Self("150Mi", "31457280 8 1")),
+        ("large_items_in_parallel", Self("150Mi", "31457280 8 2")),
+        ("items_that_do_not_fit_together", Self("50Mi", "31457280 4 2")),
+    ];
+}
+
+fn start_with_budget(budget: &str) -> Team {
+    let team = Team::start(&[]);
+    let quota = format!("piecework.dev/storage={budget}");
+    team.admin().ok(&["create", "quota", "all", "-n", "piecework-policy", "--hard", &quota]);
+    team
+}
+
+#[host_test(Root)]
+fn a_sweep_can_print_more_than_the_budget(Sweep(budget, arguments): Sweep) {
+    let team = start_with_budget(budget);
+    call(&team.bob, &format!("piecework kubeconfig; print_beyond_the_budget {arguments}"));
+}
+
+#[host_test(Root)]
+fn only_delivered_output_makes_room_for_later_jobs() {
+    let team = start_with_budget("30Mi");
+    call(&team.bob, "piecework kubeconfig; reclaim_earlier_output");
+}
+
+#[host_test(Root)]
+fn one_item_can_print_more_than_the_budget_while_it_is_read() {
+    let team = start_with_budget("30Mi");
+    call(&team.bob, "piecework kubeconfig; print_one_large_output");
+}
+
 #[host_test(Root)]
 fn a_file_to_collect_counts_once() {
     let team = Team::start(&[]);

@@ -2,7 +2,6 @@
 
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -300,7 +299,18 @@ impl Archive {
     /// Returns an attempt and a reader of its zstd frames. If the archive has no output, the reader
     /// is empty and [`Attempt::output`] says why.
     pub fn open_output(&self, job_uid: &str, attempt_id: &str) -> Result<(Attempt, OutputReader)> {
-        self.database.read(|db| attempts::open_output(db, job_uid, attempt_id))
+        self.open_output_from(job_uid, attempt_id, 0)
+    }
+
+    /// Like [`Self::open_output`], without the first `offset` bytes. If the output has no more than
+    /// those, the reader is empty.
+    pub fn open_output_from(
+        &self,
+        job_uid: &str,
+        attempt_id: &str,
+        offset: u64,
+    ) -> Result<(Attempt, OutputReader)> {
+        self.database.read(|db| attempts::open_output(db, job_uid, attempt_id, offset))
     }
 
     /// Stores the JSON of an input ConfigMap, unless the record already has that chunk.
@@ -337,11 +347,6 @@ impl Archive {
             return Err(crate::Error::Invalid(message.to_owned()));
         }
         Ok(())
-    }
-
-    /// Returns the bytes of the records and output of each namespace, by its UID.
-    pub fn measure_namespaces(&self) -> Result<BTreeMap<String, u64>> {
-        self.database.read(retention::measure_namespaces)
     }
 
     /// Durably erases records, whatever their outcome, and refuses to record these Jobs again.

@@ -216,6 +216,7 @@ pub(crate) fn open_output(
     db: &Connection,
     job_uid: &str,
     id: &str,
+    offset: u64,
 ) -> Result<(Attempt, OutputReader)> {
     let job = records::load(db, job_uid)?;
     let AttemptRow { seq, attempt, .. } = match find(db, job.id, id)? {
@@ -226,10 +227,12 @@ pub(crate) fn open_output(
     let sql = "SELECT file, data FROM outputs WHERE attempt = ?";
     let (file, data): (Option<String>, Option<Vec<u8>>) =
         db.query_first(sql, [seq], |row| Ok((row.get(0)?, row.get(1)?)))?.unwrap_or_default();
-    let Some(name) = file else {
-        return Ok((attempt, Box::new(io::Cursor::new(data.unwrap_or_default()))));
+    let Some(name) = file.filter(|_| offset < attempt.output_bytes) else {
+        let mut reader = io::Cursor::new(data.unwrap_or_default());
+        reader.set_position(offset);
+        return Ok((attempt, Box::new(reader)));
     };
-    match outputs::open_file(db, &name)? {
+    match outputs::open_file(db, &name, offset)? {
         Some((size, reader)) if size == attempt.output_bytes => Ok((attempt, reader)),
         _ => Ok((Attempt { output: OutputState::Lost, ..attempt }, Box::new(io::empty()))),
     }

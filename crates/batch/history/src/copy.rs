@@ -40,7 +40,7 @@ impl Archive {
         copied: &mut BTreeSet<String>,
     ) -> Result<()> {
         for name in names.iter().filter(|name| copied.insert((*name).clone())) {
-            match self.database.read(|db| outputs::open_file(db, name))? {
+            match self.database.read(|db| outputs::open_file(db, name, 0))? {
                 Some((_, reader)) => output_writer::import_file(&target.database, name, reader)?,
                 // Retention or a purge may have removed it meanwhile.
                 None => tracing::warn!("output {name} is missing, so the copy reports it lost"),

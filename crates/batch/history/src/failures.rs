@@ -84,7 +84,7 @@ impl CauseReader<'_> {
     fn read_lines(&mut self, attempt: &Attempt, stream: Stream) -> Option<Vec<String>> {
         self.compressed_bytes_left =
             self.compressed_bytes_left.checked_sub(attempt.output_bytes)?;
-        let (_, output) = attempts::open_output(self.db, self.job_uid, &attempt.id()).ok()?;
+        let (_, output) = attempts::open_output(self.db, self.job_uid, &attempt.id(), 0).ok()?;
         read_last_lines(output, Some(stream), SEARCHED_LINES, &mut self.text_bytes_left).ok()?
     }
 }

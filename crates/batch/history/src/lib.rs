@@ -56,6 +56,6 @@ pub use query::{
     AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, MAX_PAGE_ITEMS, Origin, PageRequest,
     RecordQuery, Scope,
 };
-pub use retention::{LeaseRequest, Retention, RetentionOverrides};
+pub use retention::{LeaseRequest, NamespaceSize, Retention, RetentionOverrides};
 pub use shared::SharedStorage;
 pub use usage::PodCharge;

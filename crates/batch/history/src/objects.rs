@@ -42,9 +42,15 @@ pub(crate) fn upload(storage: &SharedStorage, name: &str, file: File) -> Result<
     Ok(storage.runtime.block_on(storage.outputs().write_stream(name, size, stream_file(file)))?)
 }
 
-/// Returns the size in bytes and a reader of an object, if it exists.
-pub(crate) fn open(storage: &SharedStorage, name: &str) -> Result<Option<(u64, OutputReader)>> {
-    let Some(blob) = storage.wait(storage.outputs().read_stream(name))? else { return Ok(None) };
+/// Returns the size in bytes of an object, if it exists, and a reader from `offset`.
+pub(crate) fn open(
+    storage: &SharedStorage,
+    name: &str,
+    offset: u64,
+) -> Result<Option<(u64, OutputReader)>> {
+    let Some(blob) = storage.wait(storage.outputs().read_stream(name, offset))? else {
+        return Ok(None);
+    };
     let stream = blob.stream.fuse().boxed();
     let reader = ObjectReader { runtime: storage.runtime.clone(), stream, chunk: Bytes::new() };
     Ok(Some((blob.size, Box::new(reader))))

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::{self, ErrorKind, Read},
+    io::{self, ErrorKind, Read, Seek, SeekFrom},
     path::{Path, PathBuf},
 };
 
@@ -36,14 +36,19 @@ fn resolve_file(db: &Connection, name: &str) -> Option<PathBuf> {
     Some(db.output_directory()?.join(Path::new(name).file_name()?))
 }
 
-/// Returns the size in bytes and a reader of a large output, if it exists.
-pub(crate) fn open_file(db: &Connection, name: &str) -> Result<Option<(u64, OutputReader)>> {
+/// Returns the size in bytes of a large output, if it exists, and a reader from `offset`.
+pub(crate) fn open_file(
+    db: &Connection,
+    name: &str,
+    offset: u64,
+) -> Result<Option<(u64, OutputReader)>> {
     if let Some(storage) = db.shared_storage() {
-        return objects::open(storage, name);
+        return objects::open(storage, name, offset);
     }
-    let Some(file) = allow_missing(resolve_file(db, name).map(File::open))? else {
+    let Some(mut file) = allow_missing(resolve_file(db, name).map(File::open))? else {
         return Ok(None);
     };
+    file.seek(SeekFrom::Start(offset))?;
     Ok(Some((file.metadata()?.len(), Box::new(file))))
 }
 

@@ -16,7 +16,7 @@ use crate::{
 
 const SELECT: &str = "SELECT id, attempt_bytes, snapshot, created, recorded FROM jobs";
 const NEWEST_FIRST: &str = "created DESC, recorded DESC, id DESC";
-const SNAPSHOT: (&str, &str, &str) = ("jobs", "snapshot", "id");
+pub(crate) const SNAPSHOT: (&str, &str, &str) = ("jobs", "snapshot", "id");
 
 /// A record without its manifest.
 pub(crate) struct JobRow {

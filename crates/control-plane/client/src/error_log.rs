@@ -7,7 +7,11 @@ use parking_lot::Mutex;
 /// Formats an error without the `Status` debug dump that `kube` appends.
 pub fn format_api_error(error: &impl Display) -> String {
     let text = error.to_string();
-    text.split(" (Status {").next().unwrap_or(&text).replace("ApiError: ", "")
+    text.split(" (Status {")
+        .next()
+        .unwrap_or(&text)
+        .replace("ApiError: ", "")
+        .replace("ServiceError: ", "")
 }
 
 /// Returns `true` for Conflict and NotFound errors, which usually mean that a cache is stale.

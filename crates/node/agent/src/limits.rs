@@ -56,10 +56,9 @@ pub const MAX_HISTORY_FAILURES_PER_PASS: usize = 32;
 pub const HISTORY_RETRY_CAP: Duration = Duration::from_secs(5);
 /// How long a server without history is assumed to stay that way.
 pub const HISTORY_DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
-/// Compressed output in the history spool. Further attempts are reported without theirs.
-pub const MAX_SPOOLED_OUTPUT_BYTES: u64 = 1 << 30;
-/// Reports in the history spool. The server records further attempts from the Pod status.
-pub const MAX_SPOOLED_REPORTS: usize = 50_000;
+/// Reports in the history spool that are only in memory, because the disk is full. The server
+/// records further attempts from the Pod status.
+pub const MAX_UNWRITTEN_REPORTS: usize = 50_000;
 /// The size of the spool up to which short output is kept in memory if the disk is full.
 pub const MAX_SPOOL_MEMORY_BYTES: u64 = 32 << 20;
 /// The pause between two reads of a runner's journal, each of which may update the Pod's status.
@@ -70,6 +69,8 @@ pub const IDLE_BATCH_POLL_PERIOD: Duration = Duration::from_secs(1);
 pub const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// How long the end of an output that was partly freed waits for a consumer that has disconnected.
 pub const CONSUMER_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long an output that alone exceeds its member's budget waits for a consumer.
+pub const OVERSIZED_OUTPUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a command's record may take, which has no spool to fall back on.
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each of this many bytes of output add a second to [`RECORD_TIMEOUT`].

@@ -9,7 +9,10 @@ use futures::{
     future::{pending, ready},
     stream::{self, FuturesUnordered},
 };
-use http::{Method, Request, Response, header::CONTENT_LENGTH};
+use http::{
+    Method, Request, Response, StatusCode,
+    header::{CONTENT_LENGTH, RANGE},
+};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use kube::client::Body;
@@ -19,7 +22,7 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::{
     Blob, BlobStore, BlobStream, Digest, Error, IDLE_TIMEOUT, Limits, Result, Tag,
-    blobs::{OpenBlob, collect, fail_when_idle, verify},
+    blobs::{OpenBlob, collect, fail_when_idle, resume, verify},
 };
 
 /// The `reason` of a 404 for a missing blob, tag or namespace. Any other means that the server does
@@ -56,7 +59,8 @@ pub struct TagRequest {
 /// # Errors
 ///
 /// Every request can fail with [`Error::Unavailable`], [`Error::Refused`] or
-/// [`Error::Unsupported`]. A transfer is not repeated.
+/// [`Error::Unsupported`]. A download continues after a lost connection, but no transfer is
+/// repeated.
 #[derive(Clone)]
 pub struct ApiBlobs {
     client: kube::Client,
@@ -129,6 +133,15 @@ impl ApiBlobs {
             return Err(Error::Unavailable(format!("{root} has expired; store it again")));
         }
         Ok(())
+    }
+
+    /// Requests the rest of a blob. An older server would send all of it, which is of no use.
+    async fn get_rest(self, digest: Digest, offset: u64) -> Option<BlobStream> {
+        let uri = format!("/apis/piecework.dev/v1/namespaces/{}/blobs/{digest}", self.namespace);
+        let request = Request::get(uri).header(RANGE, format!("bytes={offset}-"));
+        let response = self.client.send(request.body(Body::empty()).ok()?);
+        let response = timeout(IDLE_TIMEOUT, response).await.ok()?.ok()?;
+        (response.status() == StatusCode::PARTIAL_CONTENT).then(|| stream_body(response))
     }
 
     async fn find(
@@ -246,7 +259,10 @@ impl BlobStore for ApiBlobs {
         let length = response.headers().get(CONTENT_LENGTH);
         let size = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         let size = size.ok_or_else(|| Error::Invalid(format!("{digest} came without its size")))?;
-        Ok(Blob { size, stream: verify(*digest, size, stream_body(response)) })
+        let blobs = self.clone();
+        let digest = *digest;
+        let reopen = move |offset| blobs.clone().get_rest(digest, offset);
+        Ok(Blob { size, stream: verify(digest, size, resume(stream_body(response), reopen)) })
     }
 
     async fn limits(&self) -> Result<Limits> {

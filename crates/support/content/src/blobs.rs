@@ -148,6 +148,27 @@ pub(crate) fn verify(digest: Digest, size: u64, source: BlobStream) -> BlobStrea
     .boxed()
 }
 
+/// Continues `source` after each failure with what `reopen` returns for the bytes so far. It gives
+/// up when a connection has made no progress, or `reopen` returns `None`.
+pub(crate) fn resume<F: Future<Output = Option<BlobStream>> + Send + 'static>(
+    source: BlobStream,
+    reopen: impl Fn(u64) -> F + Send + 'static,
+) -> BlobStream {
+    stream::try_unfold((source, reopen, 0_u64), |(mut source, reopen, offset)| async move {
+        let chunk = match source.try_next().await {
+            Err(error) if offset > 0 => {
+                let reopening = reopen(offset);
+                source = reopening.await.ok_or(error)?;
+                source.try_next().await?
+            }
+            chunk => chunk?,
+        };
+        let length = chunk.as_ref().map_or(0, Bytes::len) as u64;
+        io::Result::Ok(chunk.map(|chunk| (chunk, (source, reopen, offset + length))))
+    })
+    .boxed()
+}
+
 /// Fails with [`Error::Unavailable`] if `source` keeps its reader waiting for [`IDLE_TIMEOUT`].
 pub(crate) fn fail_when_idle(source: BlobStream) -> BlobStream {
     stream::try_unfold(source, |mut source| async move {
@@ -156,4 +177,25 @@ pub(crate) fn fail_when_idle(source: BlobStream) -> BlobStream {
         io::Result::Ok(next.map_err(stalled)??.map(|chunk| (chunk, source)))
     })
     .boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_download_continues_for_as_long_as_it_makes_progress() {
+        for (reachable, expected) in [(5, Some("abcde")), (3, None), (0, None)] {
+            // Each connection breaks after one byte.
+            let open = move |offset: u64| -> BlobStream {
+                let byte = (offset < reachable).then(|| Ok(vec![b'a' + offset as u8].into()));
+                let failure = (offset < 4).then(|| Err(io::Error::other("reset")));
+                stream::iter(byte.into_iter().chain(failure)).boxed()
+            };
+            let bytes = collect(resume(open(0), move |offset| ready(Some(open(offset))))).await;
+            assert_eq!(bytes.ok(), expected.map(Bytes::from));
+        }
+    }
 }

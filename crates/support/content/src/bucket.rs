@@ -2,7 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    fs,
+    io::{self, Seek, SeekFrom},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -12,15 +13,15 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, future::try_join, stream};
 use jiff::{SignedDuration, Timestamp};
 use object_store::{
-    GetResultPayload, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
-    local::LocalFileSystem, memory::InMemory, path::Path as ObjectPath,
+    GetOptions, GetRange, GetResult, GetResultPayload, MultipartUpload, ObjectMeta, ObjectStore,
+    ObjectStoreExt, local::LocalFileSystem, memory::InMemory, path::Path as ObjectPath,
 };
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
 use crate::{
     Blob, BlobStore, BlobStream, Digest, Error, Limits, Result,
-    blobs::{collect, fail_when_idle, verify},
+    blobs::{collect, fail_when_idle, resume, verify},
     s3, stream_file,
 };
 
@@ -181,18 +182,25 @@ impl Bucket {
         self.write_parts(key, upload, stream, part_bytes).await
     }
 
-    /// Starts to read an object, if it exists. Its bytes are not verified.
-    pub async fn read_stream(&self, key: &str) -> Result<Option<Blob>> {
-        let found = allow_missing(self.connect()?.get(&self.locate(key)).await)?;
-        let Some(object) = found else { return Ok(None) };
-        let size = object.meta.size;
-        let stream = match object.payload {
-            GetResultPayload::File(file, _) => stream_file(file),
-            GetResultPayload::Stream(chunks) => {
-                fail_when_idle(chunks.err_into::<Error>().err_into::<io::Error>().boxed())
-            }
+    /// Starts to read an object at `offset`, if it exists. The size is that of all of it, and its
+    /// bytes are not verified.
+    pub async fn read_stream(&self, key: &str, offset: u64) -> Result<Option<Blob>> {
+        let store = self.connect()?;
+        let path = self.locate(key);
+        let select = |offset: u64| {
+            GetOptions::new().with_range((offset > 0).then_some(GetRange::Offset(offset)))
         };
-        Ok(Some(Blob { size, stream }))
+        let found = allow_missing(store.get_opts(&path, select(offset)).await)?;
+        let Some(object) = found else { return Ok(None) };
+        let ObjectMeta { size, e_tag, .. } = object.meta.clone();
+        // object_store continues a download by itself, but only in its first seconds.
+        let reopen = move |received: u64| {
+            let options = select(offset + received).with_if_match(e_tag.clone());
+            let store = store.clone();
+            let path = path.clone();
+            async move { stream_object(store.get_opts(&path, options).await.ok()?).ok() }
+        };
+        Ok(Some(Blob { size, stream: resume(stream_object(object)?, reopen) }))
     }
 
     /// Describes an object, if it exists.
@@ -389,7 +397,7 @@ impl BlobStore for Bucket {
     }
 
     async fn get(&self, digest: &Digest) -> Result<Blob> {
-        let found = self.read_stream(&build_blob_key(digest)).await?;
+        let found = self.read_stream(&build_blob_key(digest), 0).await?;
         let Blob { size, stream } = found.ok_or(Error::NotFound(*digest))?;
         Ok(Blob { size, stream: verify(*digest, size, stream) })
     }
@@ -401,6 +409,18 @@ impl BlobStore for Bucket {
 
 pub(crate) fn build_blob_key(digest: &Digest) -> String {
     format!("{BLOBS}/{}", digest.hex())
+}
+
+fn stream_object(object: GetResult) -> io::Result<BlobStream> {
+    match object.payload {
+        GetResultPayload::File(mut file, _) => {
+            file.seek(SeekFrom::Start(object.range.start))?;
+            Ok(stream_file(file))
+        }
+        GetResultPayload::Stream(chunks) => {
+            Ok(fail_when_idle(chunks.err_into::<Error>().err_into::<io::Error>().boxed()))
+        }
+    }
 }
 
 fn allow_missing<T>(result: object_store::Result<T>) -> Result<Option<T>> {
@@ -448,6 +468,16 @@ mod tests {
             let bucket = bucket.clone().with_renewal(written + age);
             assert!(bucket.find_missing(&[digest]).await.unwrap().is_empty());
             assert_eq!(bucket.find(&key).await.unwrap().unwrap().modified > written, is_renewed);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_read_can_start_at_an_offset() {
+        let directory = tempfile::tempdir().unwrap();
+        for bucket in [Bucket::directory(directory.path()), Bucket::in_memory()] {
+            bucket.write("key", "text".into()).await.unwrap();
+            let Blob { size, stream } = bucket.read_stream("key", 1).await.unwrap().unwrap();
+            assert_eq!((size, collect(stream).await.unwrap()), (4, "ext".into()));
         }
     }
 

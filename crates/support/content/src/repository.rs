@@ -90,6 +90,27 @@ impl Repository {
         crate::check_root(self, root).await
     }
 
+    /// Continues to read a blob at `offset`. Only the reader, who has its start, can verify it.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`BlobStore::get`].
+    pub async fn get_rest(&self, digest: &Digest, offset: u64) -> Result<Blob> {
+        let key = build_blob_key(digest);
+        for bucket in std::iter::once(&self.bucket).chain(&self.sources) {
+            match bucket.find(&key).await? {
+                Some(entry) if entry.size <= offset => {
+                    return Ok(Blob { size: entry.size, stream: futures::stream::empty().boxed() });
+                }
+                Some(_) => {
+                    return bucket.read_stream(&key, offset).await?.ok_or(Error::NotFound(*digest));
+                }
+                None => {}
+            }
+        }
+        Err(Error::NotFound(*digest))
+    }
+
     pub(crate) fn is_receiving(&self) -> bool {
         self.uploads.available_permits() < MAX_CONCURRENT_UPLOADS
     }

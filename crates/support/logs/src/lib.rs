@@ -25,4 +25,4 @@ pub use compressed::{Decompressor, TextReader, read_last_lines};
 pub use cri::{LogLine, Stream, parse};
 pub use encoder::RecordEncoder;
 pub use records::RecordSplitter;
-pub use text::{Format, TextDecoder, TextOptions};
+pub use text::{Format, OFFSET_RECORD, TextDecoder, TextOptions};

@@ -33,6 +33,9 @@ pub struct TextOptions {
     pub limit_bytes: Option<u64>,
 }
 
+/// A record without content, with which a node confirms that a log starts at the requested offset.
+pub const OFFSET_RECORD: &str = "1970-01-01T00:00:00.000000000Z stderr P \n";
+
 /// Decodes chunks of a CRI log.
 #[derive(Debug, Default)]
 pub struct TextDecoder {
@@ -41,6 +44,8 @@ pub struct TextDecoder {
     records: RecordSplitter,
     /// Lines to omit from the next record.
     skipped_lines: usize,
+    /// Output that has yet to be omitted.
+    skipped_bytes: u64,
     /// Buffered output of each stream that is mid-line. Only the first piece of a line gets a
     /// timestamp.
     partial_lines: [Option<Vec<u8>>; 2],
@@ -55,6 +60,17 @@ impl TextDecoder {
     /// Omits the first `count` lines of the next record.
     pub fn skip_lines(&mut self, count: usize) {
         self.skipped_lines = count;
+    }
+
+    /// Omits the first `count` bytes of both streams, or those before a gap. The format must be
+    /// [`Format::Stored`].
+    pub fn skip_bytes(&mut self, count: u64) {
+        self.skipped_bytes = count;
+    }
+
+    /// Returns whether the log so far is shorter than what [`Self::skip_bytes`] omits.
+    pub fn is_skipping(&self) -> bool {
+        self.skipped_bytes > 0
     }
 
     /// Returns `true` once [`TextOptions::limit_bytes`] is reached.
@@ -82,6 +98,7 @@ impl TextDecoder {
     /// timestamps or streams, the marker is a stderr line from the Unix epoch.
     pub fn mark_gap(&mut self, marker: &str) -> Vec<u8> {
         self.records = RecordSplitter::default();
+        self.skipped_bytes = 0;
         let header = match self.options {
             TextOptions { format: Format::Cri | Format::Stored, .. } => {
                 "1970-01-01T00:00:00.000000000Z stderr F "
@@ -97,6 +114,17 @@ impl TextDecoder {
     /// Appends the lines that one record completes to `text`, regardless of the limit.
     pub fn decode_record(&mut self, record: LogLine<'_>, text: &mut Vec<u8>) {
         let TextOptions { since, stream, timestamps, format, .. } = self.options;
+        if self.is_skipping() {
+            let mut bytes = Vec::new();
+            record.write_text(&mut bytes);
+            let known = self.skipped_bytes.min(bytes.len() as u64);
+            self.skipped_bytes -= known;
+            if let rest @ [_, ..] = &bytes[known as usize..] {
+                let time = record.timestamp().unwrap_or_default();
+                crate::RecordEncoder::default().encode_raw(time, record.stream, rest, text);
+            }
+            return;
+        }
         let mut skipped = std::mem::take(&mut self.skipped_lines);
         if let Some(since) = since
             && let Some(time) = record.timestamp()
@@ -149,6 +177,21 @@ impl TextDecoder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_offset_can_be_anywhere_in_a_record() {
+        let log = b"T stdout P ab\nT stderr F:lines c\x1ed\nT stdout F e\n";
+        let text = b"abc\nd\ne\n";
+        for offset in 0..=text.len() + 1 {
+            let mut node =
+                TextDecoder::new(TextOptions { format: Format::Stored, ..TextOptions::default() });
+            node.skip_bytes(offset as u64);
+            let mut rest = Vec::new();
+            RecordSplitter::default()
+                .push(&node.decode(log), |record| record.write_text(&mut rest));
+            assert_eq!(text.get(offset..), (!node.is_skipping()).then_some(&rest[..]), "{offset}");
+        }
+    }
 
     #[test]
     fn split_line_has_one_timestamp() {

@@ -21,7 +21,8 @@ pub fn append_sources(mut text: String, mut cause: Option<&(dyn Error + 'static)
         }
         cause = error.source();
     }
-    text.replace('\n', " ")
+    // kube adds this once for each client that wraps another.
+    text.replace("ServiceError: ", "").replace('\n', " ")
 }
 
 #[cfg(test)]
@@ -46,11 +47,12 @@ mod tests {
     #[test]
     fn omits_repeated_messages() {
         // (messages from outermost to innermost, expected line)
-        let rows: [(&[&'static str], &str); 5] = [
+        let rows: [(&[&'static str], &str); 6] = [
             (&["client error", "refused"], "client error: refused"),
             (&["client error: refused", "refused"], "client error: refused"),
             (&["client error", "connect: refused", "refused"], "client error: connect: refused"),
             (&["", "refused", ""], "refused"),
+            (&["ServiceError: ServiceError: reset", "ServiceError: reset"], "reset"),
             (&["two\nlines"], "two lines"),
         ];
         for (messages, line) in rows {

@@ -10,7 +10,7 @@ use piecework_batch_api::{attempts::find_unfinished_init, history::Attempt};
 use piecework_client::{
     path::escape,
     untyped::{
-        Failure, append_query,
+        Failure, append_query, describe_request_error,
         discovery::{Resource, Resources},
         watcher::{Change, follow, list},
     },
@@ -142,7 +142,8 @@ async fn copy_log(
 }
 
 fn describe_read_error(error: std::io::Error) -> Failure {
-    Failure::Connection(format!("failed to read the log stream: {error}"))
+    let cause = describe_request_error(&error);
+    Failure::Connection(format!("failed to read the log stream: {cause}"))
 }
 
 /// Builds the log request path, with the options as query parameters (spec/api.md 4.4).

@@ -14,7 +14,7 @@ use piecework_batch_api::{
 };
 use piecework_client::{
     path::object_path,
-    untyped::{ApiClient, Failure, append_query, limit_silence},
+    untyped::{ApiClient, Failure, append_query, describe_request_error, limit_silence},
 };
 use piecework_explain::{startup::describe_unpassed_probe, text::neutralize};
 use piecework_jobs::{limits::CLEANUP_TIMEOUT, object::requests::decode};
@@ -202,7 +202,8 @@ impl LogReader {
         self.copy.lock().open(self.directory.as_ref(), &self.namespace, &self.attempt);
         let mut known = self.copy.lock().size;
         loop {
-            let bytes = body.fill_buf().await.map_err(|error| Failure::usage(error.to_string()))?;
+            let bytes = body.fill_buf().await;
+            let bytes = bytes.map_err(|error| Failure::usage(describe_request_error(&error)))?;
             let length @ 1.. = bytes.len() else { return Ok(()) };
             let skipped = known.min(length as u64);
             known -= skipped;

@@ -1,13 +1,13 @@
 //! Measures the archive and executes the retention plan in short transactions.
 
-use std::collections::BTreeMap;
-
 use jiff::Timestamp;
 use piecework_batch_api::{history::JobOutcome, sweep::Continuation};
 use serde::Deserialize;
 
 use super::{
-    Retention, RetentionOverrides, leases,
+    Retention, RetentionOverrides,
+    delivered::Delivered,
+    leases,
     policy::{self, JobUsage, Loss},
 };
 use crate::{
@@ -23,17 +23,21 @@ use crate::{
 /// The size of a database without records, in bytes, which does not count towards the limit.
 const EMPTY_DATABASE_BYTES: u64 = 144 * 1024;
 /// The bytes of a record with its attempts and output. Columns and index entries take about 400.
-const RECORD_BYTES: &str = "400 + octet_length(snapshot) + attempt_bytes
+pub(super) const RECORD_BYTES: &str = "400 + octet_length(snapshot) + attempt_bytes
     + coalesce((SELECT length(data) FROM manifests WHERE job = jobs.id), 0)
     + coalesce((SELECT sum(length(data)) FROM inputs WHERE job = jobs.id), 0)";
 /// The most outputs that one transaction drops. Erasing them takes as much space in the WAL.
 const BATCH_OUTPUTS: usize = 16;
+/// Output beyond the default size leaves this fraction of the disk free. Nodes evict Pods at less.
+const FREE_SPACE_DIVISOR: u64 = 20;
 
-/// The limits that a `piecework run` stores in the JSON of its [`JobSnapshot`].
-#[derive(Deserialize)]
-pub(super) struct OwnLimits {
-    #[serde(default)]
+/// What retention keeps in the JSON of a [`JobSnapshot`].
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct RetentionState {
+    /// Those of a `piecework run`.
     pub(super) limits: RetentionOverrides,
+    pub(super) delivered: Delivered,
 }
 
 pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) -> Result<()> {
@@ -47,6 +51,16 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
     {
         let sql = "UPDATE settings SET lost_at = NULL WHERE lost_at = ?";
         database.write(|db| db.execute(sql, [time.as_microsecond()]))?;
+    }
+    // Only a size that somebody has chosen is a reason to drop output that nobody has read.
+    if retention.max_bytes == Retention::default().max_bytes
+        && let Some(directory) = database.directory.as_ref().filter(|_| database.shared.is_none())
+    {
+        let disk = rustix::fs::statvfs(directory.as_path()).map_err(std::io::Error::from)?;
+        let [capacity, free] =
+            [disk.f_blocks, disk.f_bavail].map(|n| n.saturating_mul(disk.f_frsize));
+        let needed = retention.max_bytes + capacity / FREE_SPACE_DIVISOR;
+        policy::spare_unread(&mut jobs, free, needed);
     }
     policy::plan(&mut jobs, retention, actual, now);
     let mut removable = Vec::new();
@@ -126,7 +140,7 @@ fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Resul
         let Ok(Json(JobSnapshot { record, ends_with_job, .. })) = row.get(2) else {
             return Ok(None);
         };
-        let Ok(Json(OwnLimits { limits })) = row.get(2) else { return Ok(None) };
+        let Ok(Json(RetentionState { limits, delivered })) = row.get(2) else { return Ok(None) };
         let ended: Option<i64> = row.get(1)?;
         let run: Option<String> = row.get(5)?;
         let output_bytes = row.get::<i64>(4)?.unsigned_abs();
@@ -147,6 +161,7 @@ fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Resul
             has_failures: record.outcome == JobOutcome::Failed || record.totals.failed_attempts > 0,
             fixed_bytes: row.get::<i64>(3)?.unsigned_abs().saturating_sub(output_bytes),
             output_bytes,
+            has_unread_output: output_bytes > delivered.bytes,
             ..JobUsage::default()
         }))
     })?;
@@ -156,15 +171,6 @@ fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Resul
         job.is_leased = leased.contains(&job.id);
     }
     Ok(jobs)
-}
-
-pub(crate) fn measure_namespaces(db: &Connection) -> Result<BTreeMap<String, u64>> {
-    let sql = format!(
-        "SELECT namespace_uid, CAST(sum({RECORD_BYTES}) AS BIGINT) FROM jobs
-         WHERE removed = 0 AND namespace_uid IS NOT NULL GROUP BY namespace_uid"
-    );
-    let sizes: Vec<(String, i64)> = db.query_all(&sql, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    Ok(sizes.into_iter().map(|(uid, bytes)| (uid, bytes.unsigned_abs())).collect())
 }
 
 /// Returns the size of all records on disk, or `None` while that includes removed ones, as it

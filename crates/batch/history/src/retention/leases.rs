@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_batch_api::{history::RecordMetadata, items::ItemIndexes};
+use piecework_batch_api::items::ItemIndexes;
 use serde::Deserialize;
 
-use super::applier::{OwnLimits, drop_outputs};
+use super::applier::RetentionState;
 use crate::{
     Archive, Error, Result, Scope, connection::Connection, directory::measure_free_space, records,
-    removal, sql::Json,
+    sql::Json,
 };
 
 const MAX_SECONDS: u64 = 3600;
 const MAX_LEASES_PER_JOB: usize = 64;
 const MAX_READER_BYTES: usize = 64;
+/// A Job up to this size is not worth the write that notes its delivery.
+const TINY_JOB_BYTES: u64 = 64 << 10;
 /// A Job up to this size keeps its output even on a full disk.
 const SMALL_JOB_BYTES: u64 = 4 << 20;
 /// A larger Job wants as much free space as it has stored, within these bounds.
@@ -33,13 +35,11 @@ pub struct LeaseRequest {
     /// The [`ItemIndexes`] whose output the reader no longer needs, or empty.
     #[serde(default)]
     pub delivered: String,
-    /// Whether the Job's owner has no room for more. Only the server sets it.
-    #[serde(skip)]
-    pub is_over_budget: bool,
 }
 
 impl Archive {
-    /// Updates a lease, and drops the output of the delivered items if the Job is short of room.
+    /// Updates a lease, and notes the delivered items. Drops their output if the Job is short of
+    /// room, and the lease goes on.
     ///
     /// # Errors
     ///
@@ -67,21 +67,24 @@ impl Archive {
         let row = self.database.read(|db| {
             db.query_first(&sql, params, |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
         })?;
-        let (job, bytes, Json(OwnLimits { limits })): (i64, i64, _) =
+        let (job, bytes, Json(RetentionState { limits, .. })): (i64, i64, _) =
             row.ok_or_else(|| Error::NotFound(format!("Job {job_uid}")))?;
         let limit = limits.apply(self.load_limits()?).max_bytes;
-        let limit = if request.is_over_budget { limit.min(SMALL_JOB_BYTES) } else { limit };
         let disk = self.database.directory.as_deref().map(measure_free_space).transpose()?;
         let free = disk.unwrap_or(u64::MAX);
 
         // On a full disk, storing the lease fails until output has been dropped below, so its error
         // is returned only afterwards.
         let stored = self.store_lease(job, request, now);
-        if !delivered.is_empty() && is_short_of_room(bytes.unsigned_abs(), limit, free) {
-            self.release_output(job, &request.reader, &delivered, now).inspect_err(|_| {
+        let bytes = bytes.unsigned_abs();
+        if !delivered.is_empty() && request.seconds > 0 && is_short_of_room(bytes, limit, free) {
+            self.drop_delivered(job, &request.reader, &delivered, now).inspect_err(|_| {
                 // The WAL may hold the space that the next try needs.
                 let _ = self.database.with_writer(Connection::truncate_wal);
             })?;
+        }
+        if !delivered.is_empty() && bytes > TINY_JOB_BYTES {
+            self.note_delivered(job, &request.reader, &delivered)?;
         }
         stored
     }
@@ -112,35 +115,6 @@ impl Archive {
             }
             Ok(())
         })
-    }
-
-    fn release_output(
-        &self,
-        job: i64,
-        reader: &str,
-        delivered: &ItemIndexes,
-        now: Timestamp,
-    ) -> Result<()> {
-        // The largest outputs are files, whose removal needs no free space.
-        let sql = "SELECT seq, item FROM outputs JOIN attempts ON seq = outputs.attempt
-            WHERE outputs.job = ? AND item >= 0 ORDER BY size DESC";
-        let mut stored: Vec<(i64, u32)> = self
-            .database
-            .read(|db| db.query_all(sql, [job], |row| Ok((row.get(0)?, row.get(1)?))))?;
-        stored.retain(|(_, item)| delivered.contains(*item));
-        let seqs: Vec<i64> = stored.into_iter().map(|(seq, _)| seq).collect();
-        let before = self.database.read(|db| records::load_by_id(db, job))?;
-        if !drop_outputs(&self.database, job, &seqs, Some(reader), now)? {
-            return Ok(());
-        }
-        if let Some(job) = before.filter(|job| job.snapshot.record.dropped.outputs == 0) {
-            let RecordMetadata { name, namespace, .. } = job.snapshot.record.metadata;
-            tracing::warn!(
-                "the history has no room for job/{name} in namespace {namespace}, so it drops \
-                 the output that has been delivered"
-            );
-        }
-        removal::erase(&self.database)
     }
 }
 

@@ -1,12 +1,14 @@
 //! Limits on the age and size of the archive.
 
 mod applier;
+mod delivered;
 mod leases;
 mod policy;
 
 use std::{io, path::Path, time::Duration};
 
-pub(crate) use applier::{apply, measure_namespaces};
+pub(crate) use applier::apply;
+pub use delivered::NamespaceSize;
 pub use leases::LeaseRequest;
 pub(crate) use leases::TABLE as LEASES;
 use piecework_fs::private;
@@ -23,7 +25,8 @@ pub struct Retention {
     pub max_age: Duration,
     /// Replaces `max_age`, if it is longer, for Jobs that failed or have a failed attempt.
     pub max_failure_age: Duration,
-    /// The size of the whole archive, in bytes.
+    /// The size of the whole archive, in bytes. Output that was not delivered may exceed the
+    /// default while the disk has room.
     pub max_bytes: u64,
     /// Whether new records are removed with their Job. This is not stored with the other limits.
     pub ends_with_job: bool,

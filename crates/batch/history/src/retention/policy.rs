@@ -37,6 +37,9 @@ pub(super) struct JobUsage {
     pub(super) exists: bool,
     pub(super) ends_with_job: bool,
     pub(super) is_leased: bool,
+    pub(super) has_unread_output: bool,
+    /// Whether the archive's size limit leaves it alone.
+    pub(super) is_spared: bool,
     pub(super) is_incomplete: bool,
     pub(super) has_failures: bool,
     /// The manifest, inputs and attempts, which are removed only with the record.
@@ -91,6 +94,18 @@ impl Retention {
     }
 }
 
+/// Exempts Jobs with unread output from the archive's size limit, newest first, as far as the disk
+/// has room. It has `free` bytes now, and would have to have `needed` without any Job.
+pub(super) fn spare_unread(jobs: &mut [JobUsage], free: u64, needed: u64) {
+    let used: u64 = jobs.iter().filter(|job| !job.is_leased).map(JobUsage::bytes).sum();
+    let mut room = free.saturating_add(used).saturating_sub(needed);
+    jobs.sort_by_key(|job| Reverse(job.ended_at.unwrap_or(Timestamp::MAX)));
+    for job in jobs.iter_mut().filter(|job| job.has_unread_output && !job.is_leased) {
+        job.is_spared = job.bytes() <= room;
+        room -= if job.is_spared { job.bytes() } else { 0 };
+    }
+}
+
 /// Plans what each record loses, in three steps: it expires old records, applies the size limits of
 /// single `piecework run`s, and applies the archive's size limit. `actual` is the size of all
 /// records on disk in bytes, if known.
@@ -118,7 +133,8 @@ pub(super) fn plan(jobs: &mut [JobUsage], limits: &Retention, actual: Option<u64
     // records of others.
     let shared = jobs
         .iter_mut()
-        .filter(|job| !job.is_leased && job.limits.apply(*limits).max_bytes <= limits.max_bytes);
+        .filter(|job| !job.is_leased && !job.is_spared)
+        .filter(|job| job.limits.apply(*limits).max_bytes <= limits.max_bytes);
     fit(shared.collect(), to_budget(limits.max_bytes));
 }
 
@@ -274,6 +290,18 @@ mod tests {
         let leased = JobUsage { is_leased: true, ..original() };
         assert_eq!(retain([leased, rerun(), job("a", 3, 900)]), [300, 100, 900]);
         assert_eq!(retain([original(), JobUsage { fixed_bytes: 5000, ..rerun() }]), [0, 0]);
+    }
+
+    #[test]
+    fn unread_output_exceeds_the_limit_while_the_disk_has_room() {
+        let unread = |ended| JobUsage { has_unread_output: true, ..job("a", ended, 2000) };
+        let retain_with = |free| {
+            let mut jobs = [job("a", 4, 800), job("a", 3, 800), unread(2), unread(1)];
+            spare_unread(&mut jobs, free, 2000);
+            retain(jobs)
+        };
+        assert_eq!(retain_with(400), [800, 0, 2000, 2000]);
+        assert_eq!(retain_with(399), [800, 0, 2000, 0]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::*;
 fn lease(archive: &Archive, reader: &str, seconds: u64, delivered: &str) -> Result<()> {
     let reader = reader.into();
     let delivered = delivered.into();
-    let request = LeaseRequest { reader, seconds, delivered, is_over_budget: false };
+    let request = LeaseRequest { reader, seconds, delivered };
     archive.update_lease(&Scope::ALL, "a", &request, NOW)
 }
 
@@ -58,20 +58,50 @@ fn leases_are_bounded_and_early_renewals_write_nothing() {
 }
 
 #[test]
-fn leased_output_counts_for_its_namespace_until_it_is_delivered_over_the_budget() {
+fn delivered_output_can_be_reclaimed_unless_somebody_else_reads_it() {
     let (_directory, archive) = open(u64::MAX);
     add(&archive, "a", []);
-    lease(&archive, "run", 60, "").unwrap();
-    start_upload(&archive, "a", 0, &vec![7; 5 << 20]).commit().unwrap();
-    let measure = || archive.measure_namespaces().unwrap().into_values().sum::<u64>();
+    for index in 0..3 {
+        start_upload(&archive, "a", index, &vec![7; 1 << 20]).commit().unwrap();
+    }
+    let measure = || {
+        let (_, size) = archive.measure_namespaces(NOW).unwrap().pop_first().unwrap();
+        [size.kept >> 20, size.delivered >> 20]
+    };
+    let (namespace, _) = archive.measure_namespaces(NOW).unwrap().pop_first().unwrap();
+    let reclaim = |max_bytes| archive.reclaim_delivered(&namespace, max_bytes, NOW).unwrap();
     lease(&archive, "run", 60, "0").unwrap();
-    assert!(measure() > 5 << 20);
+    assert_eq!(measure(), [2, 1]);
+    lease(&archive, "other", 60, "").unwrap();
+    reclaim(0);
+    assert_eq!(measure(), [3, 0]);
+    lease(&archive, "other", 0, "").unwrap();
 
-    let reader = "run".into();
-    let delivered = "0".into();
-    let request = LeaseRequest { reader, seconds: 60, delivered, is_over_budget: true };
-    archive.update_lease(&Scope::ALL, "a", &request, NOW).unwrap();
-    assert!((1..10_000).contains(&measure()));
-    archive.purge(&["a".into()]).unwrap();
-    assert_eq!(measure(), 0);
+    // The note outlasts its reader, and later states of the Job.
+    lease(&archive, "run", 0, "0,2").unwrap();
+    delete(&archive, "a");
+    reclaim(2 << 20);
+    assert_eq!(measure(), [1, 2]);
+    reclaim(1 << 20);
+    assert_eq!(measure(), [1, 0]);
+    let states = [0, 1, 2].map(|index| read_output(&archive, "a", index).0);
+    assert_eq!(states, [OutputState::Dropped, OutputState::Complete, OutputState::Dropped]);
+}
+
+#[test]
+fn a_job_without_indexes_delivers_only_the_output_of_its_own_pods() {
+    use piecework_batch_api::history::ContainerRole;
+
+    let (_directory, archive) = open(u64::MAX);
+    let roles = [ContainerRole::Main, ContainerRole::Child, ContainerRole::Service];
+    let attempts = roles.into_iter().zip(0..).map(|(role, number)| {
+        let mut entry = attempt(number, false, &[7; 30_000]);
+        entry.attempt.index = None;
+        entry.attempt.container_role = role;
+        entry
+    });
+    add(&archive, "a", attempts);
+    lease(&archive, "run", 0, "0").unwrap();
+    let (_, size) = archive.measure_namespaces(NOW).unwrap().pop_first().unwrap();
+    assert_eq!(size.delivered, 30_000);
 }

@@ -55,13 +55,13 @@ impl ReaderLease {
             reader: BASE64_STANDARD.encode(draw_name_suffix()),
             delivered: Mutex::default(),
         });
-        let reply = holder.send(LEASE_SECONDS, "", FOREGROUND_TIMEOUT).await;
+        let reply = holder.send(LEASE_SECONDS, FOREGROUND_TIMEOUT).await;
         let mut renewal = JoinSet::new();
         renewal.spawn(Arc::clone(&holder).renew(reply));
         Self { holder, renewal }
     }
 
-    /// Lets the server drop the output of all attempts of an item if the Job is short of room.
+    /// Lets the server drop the output of all attempts of an item when it is short of room.
     pub fn mark_delivered(&self, index: u32) {
         self.holder.delivered.lock().insert(index);
     }
@@ -69,7 +69,7 @@ impl ReaderLease {
     /// Ends the lease.
     pub async fn release(mut self) {
         self.renewal.shutdown().await;
-        self.holder.send(0, "", FOREGROUND_TIMEOUT).await;
+        self.holder.send(0, FOREGROUND_TIMEOUT).await;
     }
 }
 
@@ -84,14 +84,14 @@ impl Holder {
                 Reply::Failed => true,
             };
             if is_urgent || sent_at.elapsed() >= IDLE_INTERVAL {
-                let delivered: ItemIndexes = self.delivered.lock().iter().copied().collect();
                 sent_at = Instant::now();
-                reply = self.send(LEASE_SECONDS, &delivered.to_string(), RENEWAL_TIMEOUT).await;
+                reply = self.send(LEASE_SECONDS, RENEWAL_TIMEOUT).await;
             }
         }
     }
 
-    async fn send(&self, seconds: u64, delivered: &str, limit: Duration) -> Reply {
+    async fn send(&self, seconds: u64, limit: Duration) -> Reply {
+        let delivered = ItemIndexes::from_iter(self.delivered.lock().iter().copied()).to_string();
         let body = json!({"reader": self.reader, "seconds": seconds, "delivered": delivered});
         // Only a reader that let output go needs the warning that it is gone.
         let has_released = seconds == 0 && !self.delivered.lock().is_empty();
@@ -131,6 +131,6 @@ mod tests {
         (1..=5).rev().for_each(|index| lease.mark_delivered(index));
         assert_eq!(requests.recv().await.unwrap(), r#"61000 300 "1-5""#);
         tokio::spawn(lease.release()).await.unwrap();
-        assert_eq!(requests.recv().await.unwrap(), r#"61000 0 """#);
+        assert_eq!(requests.recv().await.unwrap(), r#"61000 0 "1-5""#);
     }
 }

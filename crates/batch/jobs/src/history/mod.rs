@@ -26,8 +26,14 @@ use self::{bucket::BucketHistory, server::ServerHistory};
 
 /// A list that fetches its pages on demand.
 pub type Listing<T> = BoxStream<'static, Result<T, Failure>>;
-/// The zstd frames of an attempt's output, and their size in bytes.
-pub type Frames = (Box<dyn futures::AsyncBufRead + Send + Unpin>, u64);
+/// The zstd frames of an attempt's output.
+pub struct Frames {
+    pub reader: Box<dyn futures::AsyncBufRead + Send + Unpin>,
+    /// The position of the reader's first byte.
+    pub start: u64,
+    /// The length of all frames.
+    pub size: u64,
+}
 
 /// Returns a record that has just enough to request a Job's attempts, output and inputs.
 pub fn identify_record(namespace: &str, job_uid: &str) -> JobRecord {
@@ -121,8 +127,14 @@ pub trait History: Records {
         wait: bool,
     ) -> Result<ItemChanges, Failure>;
 
-    /// Opens the stored output of an attempt whose row did not include it.
-    async fn open_frames(&self, record: &JobRecord, attempt: &Attempt) -> Result<Frames, Failure>;
+    /// Opens the stored output of an attempt whose row did not include it. It starts at `offset`
+    /// if it can, and else at the beginning.
+    async fn open_frames(
+        &self,
+        record: &JobRecord,
+        attempt: &Attempt,
+        offset: u64,
+    ) -> Result<Frames, Failure>;
 
     /// Keeps retention away from a record, if that is possible.
     async fn acquire_lease(&self, record: &JobRecord) -> Option<ReaderLease>;

@@ -95,12 +95,23 @@ impl History for ServerHistory {
         limit_silence(READ_SILENCE_TIMEOUT, self.0.get_typed(&path)).await?
     }
 
-    async fn open_frames(&self, record: &JobRecord, attempt: &Attempt) -> Result<Frames, Failure> {
-        if attempt.output_bytes == 0 {
-            return Ok((Box::new(Cursor::new([])), 0));
+    async fn open_frames(
+        &self,
+        record: &JobRecord,
+        attempt: &Attempt,
+        offset: u64,
+    ) -> Result<Frames, Failure> {
+        let size = attempt.output_bytes;
+        if size == 0 {
+            return Ok(Frames { reader: Box::new(Cursor::new([])), start: 0, size });
         }
         let path = build_subresource_path(record, "log", &[("attempt", &attempt.id())]);
-        Ok((Box::new(self.0.open_stream(&path).await?), attempt.output_bytes))
+        if offset > 0
+            && let Some(rest) = self.0.open_range(&path, offset).await?
+        {
+            return Ok(Frames { reader: Box::new(rest), start: offset, size });
+        }
+        Ok(Frames { reader: Box::new(self.0.open_stream(&path).await?), start: 0, size })
     }
 
     async fn acquire_lease(&self, record: &JobRecord) -> Option<ReaderLease> {

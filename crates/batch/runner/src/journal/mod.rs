@@ -52,6 +52,8 @@ pub enum Slot {
     /// 1 once a consumer has confirmed all output of the only item. A consumer is a client that
     /// streams the output and lets the node free what it has received.
     Delivered,
+    /// 1 while the storage budget has no room for more than [`MIN_CONSUMED_BYTES`] of output.
+    Paused,
 }
 
 /// An entry of the journal. Times are nanoseconds since the Unix epoch.
@@ -180,14 +182,15 @@ impl Journal {
         let _ = self.0.try_lock_shared();
     }
 
-    fn has_consumer(&self) -> bool {
+    /// Returns whether another handle has announced a consumer.
+    pub fn has_consumer(&self) -> bool {
         let result = self.0.try_lock();
         let _ = self.0.unlock();
         matches!(result, Err(std::fs::TryLockError::WouldBlock))
     }
 
     /// Returns the disk space that the file takes, in bytes.
-    fn measure(&self) -> io::Result<u64> {
+    pub fn measure(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.blocks() * 512)
     }
 }

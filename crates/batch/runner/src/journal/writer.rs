@@ -142,6 +142,9 @@ impl JournalWriter {
 
 fn check_room(journal: &Journal) -> io::Result<()> {
     let size = journal.measure()?;
+    if size > MIN_CONSUMED_BYTES && journal.get(Slot::Paused) == 1 {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
     let disk = rustix::fs::fstatvfs(&journal.0)?;
     // A total of zero means that there is no limit.
     let free =

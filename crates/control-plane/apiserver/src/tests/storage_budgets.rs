@@ -212,7 +212,7 @@ async fn records_of_jobs_that_never_run_are_limited() {
     large["metadata"]["annotations"] = json!({"padding": text});
     large["spec"]["suspend"] = json!(true);
     server.post(BOB_JOBS, &large).await.expect(201);
-    wait_for_bob(&server, |bob| bob.describe_excess().is_some()).await;
+    wait_for_bob(&server, |bob| bob.used_bytes() > bob.budget_bytes).await;
     let refusal = server.post(BOB_JOBS, &job("next")).await;
     assert!(refusal.code == 403 && refusal.text.contains("history --purge"), "{}", refusal.text);
 

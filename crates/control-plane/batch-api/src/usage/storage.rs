@@ -90,6 +90,9 @@ pub struct MemberStorage {
     pub only_node: Option<String>,
     /// What the content store and the history hold.
     pub server: StorageAmounts,
+    /// Output in the history that its reader has received. It does not count, but stays only while
+    /// the budget has room.
+    pub delivered_bytes: u64,
     /// What each node last reported, by its name.
     pub nodes: BTreeMap<String, StorageAmounts>,
 }
@@ -103,6 +106,7 @@ impl MemberStorage {
                 part.budget_bytes = *budget;
                 part.only_node = Some(node.clone());
                 part.server.clear();
+                part.delivered_bytes = 0;
                 part.nodes.retain(|name, _| name == node);
             }
             None => part.nodes.retain(|name, _| !self.node_budgets.contains_key(name)),
@@ -160,11 +164,6 @@ impl MemberStorage {
             text += &format!("; to delete {}, run {}", kind.name(), kind.suggest_deletion());
         }
         text + "; an administrator can raise the budget"
-    }
-
-    /// Like [`Self::describe`], if the member is over the budget.
-    pub fn describe_excess(&self) -> Option<String> {
-        (self.used_bytes() > self.budget_bytes).then(|| self.describe())
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::AsyncBufRead;
+use futures::{AsyncBufRead, TryStreamExt};
 use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
@@ -250,6 +250,26 @@ impl ApiClient {
         path: &str,
     ) -> Result<impl AsyncBufRead + Send + Unpin + use<>, Failure> {
         self.open_stream_as(path, "*/*").await
+    }
+
+    /// Opens a raw byte stream at `offset`. Returns `None` if the server responds with anything
+    /// else, as an older one does.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a connection error.
+    pub async fn open_range(
+        &self,
+        path: &str,
+        offset: u64,
+    ) -> Result<Option<impl AsyncBufRead + Send + Unpin + use<>>, Failure> {
+        let request = Request::get(path).header(http::header::RANGE, format!("bytes={offset}-"));
+        let request =
+            request.body(Body::empty()).map_err(|error| Failure::usage(error.to_string()));
+        let response = self.client.send(request?).await?;
+        let is_partial = response.status() == http::StatusCode::PARTIAL_CONTENT;
+        let chunks = response.into_body().into_data_stream().map_err(std::io::Error::other);
+        Ok(is_partial.then(|| Box::pin(chunks).into_async_read()))
     }
 
     pub(super) async fn open_stream_as(

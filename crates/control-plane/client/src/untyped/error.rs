@@ -150,18 +150,18 @@ impl From<kube::Error> for Failure {
     }
 }
 
-/// Says why a request got no response, without naming the layers of the HTTP client.
-pub fn describe_request_error(error: &kube::Error) -> String {
-    let chain = || successors(Some(error as &dyn Error), |&error| error.source());
+/// Says why a request got no response, or only a part, without naming the layers of the HTTP client.
+pub fn describe_request_error(error: &(dyn Error + 'static)) -> String {
+    let chain = || successors(Some(error), |&error| error.source());
     let is_wrapper = |error: &&(dyn Error + 'static)| {
         matches!(error.downcast_ref(), Some(kube::Error::Service(_) | kube::Error::HyperError(_)))
             || error.is::<hyper_util::client::legacy::Error>()
     };
     let text = format_error_chain(chain().find(|cause| !is_wrapper(cause)).unwrap_or(error));
-    match chain().find_map(|cause| cause.downcast_ref::<io::Error>()) {
+    match chain().filter_map(|cause| cause.downcast_ref::<io::Error>()).last() {
         // This is how a killed server looks. The message of rustls is a link to its manual.
         Some(cause) if cause.kind() == io::ErrorKind::UnexpectedEof => {
-            text.replace(&cause.to_string(), "the connection was closed")
+            text.replace(&format_error_chain(cause), "the connection was closed")
         }
         _ => text,
     }
@@ -185,6 +185,13 @@ mod tests {
                 format!("unable to connect to the server: {expected}")
             );
         }
+    }
+
+    #[test]
+    fn a_broken_body_names_only_its_cause() {
+        let inner = kube::Error::Service(io::Error::other("reset").into());
+        let error = io::Error::other(kube::Error::Service(inner.into()));
+        assert_eq!(describe_request_error(&error), "reset");
     }
 
     #[test]

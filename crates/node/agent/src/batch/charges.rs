@@ -118,15 +118,6 @@ pub fn record_start(context: &Context, pod: &Pod, claims: &[&Path]) -> io::Resul
     Ok(())
 }
 
-/// Notes that the history has a command's output, so that its logs may be removed when the member
-/// is short of space. Blocks briefly.
-pub fn release_logs(context: &Context, pod: &Pod) {
-    if spec::belongs_to_member(pod) && !context.history.is_disabled() {
-        // After a failure, the logs stay and are charged.
-        let _ = fs::write(context.paths.logs_archived(pod), "");
-    }
-}
-
 /// Asks the server for the members' budgets. Returns `None` if it does not answer.
 pub async fn fetch_report(context: &Context) -> Option<StorageReport> {
     let request = hyper::Request::get(storage::PATH).body(Vec::new()).ok()?;

@@ -34,7 +34,6 @@ use crate::{
     eviction::runaways::RunawayChecks,
     host::{info::HostInfo, paths::Paths},
     host_shutdown::HostShutdown,
-    limits::MAX_SPOOLED_OUTPUT_BYTES,
     network::state::Network,
     pod::observed::PodEviction,
     pressure::state::Pressures,
@@ -137,7 +136,7 @@ impl Context {
         Context {
             pods,
             disk_at_start: Default::default(),
-            history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
+            history: Reporter::open(client.clone(), &paths),
             uploads: UploadCache::open(paths.uploads()),
             item_caches: ItemCaches::new(paths.clone()),
             charges: Charges::default(),

@@ -24,12 +24,14 @@ use serde_json::json;
 
 use super::{
     image_gc::{self, ImageUsers},
+    journals::PausedJournals,
     usage::measure_path,
 };
 use crate::{
     batch::{
         charges::{self, MemberNotes},
         files,
+        history::{attempt::is_fully_reported, job_pod::find_job_uid},
     },
     context::{Context, events},
     host::{disk, disk_usage::TreeSize, stats::DiskSpace},
@@ -43,8 +45,8 @@ use crate::{
 pub struct NodeScan<'a> {
     pub context: &'a Context,
     pub pods: &'a [Arc<Pod>],
-    /// The sizes of the members' unfinished Pods, by UID.
-    pub pod_sizes: BTreeMap<String, TreeSize>,
+    /// The sizes of the members' unfinished Pods, and the bytes of output in those, by UID.
+    pub pod_sizes: BTreeMap<String, (TreeSize, u64)>,
     pub disk: DiskSpace,
     /// The free bytes below which the node evicts Pods.
     pub reserve: u64,
@@ -54,10 +56,13 @@ pub struct NodeScan<'a> {
 #[derive(Default)]
 struct Holdings {
     amounts: StorageAmounts,
-    /// What can grow: claims and caches by their directory, and Pods by that of their volumes.
+    /// What can grow: claims and caches by their directory, Pods by that of their volumes, and
+    /// their output by that of their journal.
     sizes: BTreeMap<PathBuf, u64>,
     /// The entries of `sizes` to which each unfinished Pod can write, by UID.
     writers: BTreeMap<String, Vec<PathBuf>>,
+    /// The output of unfinished Pods that is on its way to the history.
+    output_bytes: u64,
     /// Finished Pods whose logs the history also has.
     archived_pods: Vec<Arc<Pod>>,
     archived_log_bytes: u64,
@@ -84,6 +89,8 @@ pub struct BudgetEnforcer {
     mark: budget::DiskMark,
     /// [`Holdings::sizes`] of each member when they were last within their budget.
     baselines: Option<BTreeMap<String, BTreeMap<PathBuf, u64>>>,
+    /// By namespace.
+    paused: BTreeMap<String, PausedJournals>,
     cached: CachedSizes,
     /// The previous scan's `cached`, less what this one has taken over.
     previous: CachedSizes,
@@ -135,20 +142,31 @@ impl BudgetEnforcer {
                     // This fails until the namespace's claims are gone.
                     should_publish |= std::fs::remove_dir(context.paths.member(namespace)).is_ok();
                     baselines.remove(namespace);
+                    self.paused.remove(namespace);
                 }
                 continue;
             };
             let baseline = baselines.entry(namespace.clone()).or_default();
             let filling = self.mark.describe_filling(member, node, &scan.disk, scan.reserve);
-            match member.describe_excess().or(filling).filter(|_| !is_first) {
+            let headroom = budget::compute_headroom(member);
+            let spare_bytes = held.archived_log_bytes + held.unused_bytes + member.delivered_bytes;
+            if spare_bytes > headroom || filling.is_some() {
+                remove_logs(context, &held.archived_pods, &mut self.cached).await;
+            }
+            let is_short = scan.disk.available() + held.archived_log_bytes <= scan.reserve;
+            let filling = filling.filter(|_| is_short);
+            let counts_output = filling.is_some();
+            let is_over =
+                member.used_bytes().saturating_sub(held.output_bytes) > member.budget_bytes;
+            match is_over.then(|| member.describe()).or(filling).filter(|_| !is_first) {
                 Some(message) => {
-                    stop_writers(context, &held, baseline, member.budget_bytes, &message)
+                    stop_writers(context, &held, baseline, member, counts_output, &message)
                 }
                 None => baseline.clone_from(&held.sizes),
             }
-            let headroom = budget::compute_headroom(member);
-            if held.archived_log_bytes.saturating_add(held.unused_bytes) > headroom {
-                remove_logs(context, &held.archived_pods, &mut self.cached).await;
+            let paused = self.paused.entry(namespace.clone()).or_default();
+            for uid in paused.update(&context.paths, held.writers.keys(), member.budget_bytes) {
+                context.evict(uid, PodEviction { message: member.describe(), by_pressure: false });
             }
             if held.unused_bytes > headroom {
                 remove_unused(context, namespace, &held, &users).await;
@@ -174,8 +192,10 @@ impl BudgetEnforcer {
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             if spec::has_terminated(pod) {
                 let logs = self.measure_cached(paths.pod_logs(pod), None).await;
-                let mark = self.measure_cached(paths.logs_archived(pod), None).await;
-                if mark.inodes > 0 {
+                let is_archived = find_job_uid(pod).is_some()
+                    && is_fully_reported(pod)
+                    && !scan.context.history.is_disabled();
+                if is_archived && logs.inodes > 0 {
                     held.archived_pods.push(Arc::clone(pod));
                     held.archived_log_bytes += scan.disk.to_bytes(logs);
                 } else {
@@ -183,9 +203,12 @@ impl BudgetEnforcer {
                 }
                 continue;
             }
-            let bytes = scan.disk.to_bytes(scan.pod_sizes.get(uid).copied().unwrap_or_default());
-            held.add(StorageKind::Pods, bytes);
-            held.sizes.insert(paths.volumes(uid), bytes);
+            let (mut size, output_bytes) = scan.pod_sizes.get(uid).copied().unwrap_or_default();
+            held.add(StorageKind::Pods, scan.disk.to_bytes(size));
+            held.output_bytes += output_bytes;
+            size.bytes = size.bytes.saturating_sub(output_bytes);
+            held.sizes.insert(paths.volumes(uid), scan.disk.to_bytes(size));
+            held.sizes.insert(paths.batch(uid), output_bytes);
             let mut targets = charges::list_claims(&paths.claim_links(uid));
             targets.push(paths.volumes(uid));
             held.writers.insert(uid.to_owned(), targets);
@@ -293,24 +316,26 @@ async fn list_images(scan: &NodeScan<'_>, notes: &[MemberNotes]) -> (Vec<Image>,
     Default::default()
 }
 
-/// Fails the Pods that have added storage since `baseline`.
+/// Fails the Pods that have added storage since `baseline`. Output counts only if `counts_output`.
 fn stop_writers(
     context: &Context,
     held: &Holdings,
     baseline: &BTreeMap<PathBuf, u64>,
-    budget_bytes: u64,
+    member: &MemberStorage,
+    counts_output: bool,
     message: &str,
 ) {
     for (uid, targets) in &held.writers {
         // Collected files count in the store and in their Pod until the item has ended. A container
         // can hand over anything, so no more than a budget is excused.
-        let handed_over = charges::read_handover(&context.paths, uid).min(budget_bytes);
+        let handed_over = charges::read_handover(&context.paths, uid).min(member.budget_bytes);
         let has_grown = |path: &PathBuf| {
             let excused = if *path == context.paths.volumes(uid) { handed_over } else { 0 };
             let size = held.sizes.get(path).map_or(0, |size| size.saturating_sub(excused));
             budget::has_grown(baseline.get(path).copied(), size)
         };
-        if targets.iter().any(has_grown) {
+        if targets.iter().any(has_grown) || (counts_output && has_grown(&context.paths.batch(uid)))
+        {
             context.evict(uid, PodEviction { message: message.to_owned(), by_pressure: false });
         }
     }
@@ -326,7 +351,6 @@ async fn remove_logs(context: &Context, pods: &[Arc<Pod>], sizes: &mut CachedSiz
             events::publish_warning(context, pod, None, "LogsRemoved", message.to_owned());
         }
         sizes.remove(&(logs, None));
-        sizes.remove(&(context.paths.logs_archived(pod), None));
     }
 }
 

@@ -3,6 +3,7 @@
 //! These modules measure and act. The eviction policy is in [`crate::pressure`].
 
 pub mod image_gc;
+mod journals;
 mod long_logs;
 mod members;
 pub mod monitor;

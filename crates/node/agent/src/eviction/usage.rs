@@ -9,12 +9,15 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::attempts::find_main_container;
 use piecework_client::informer::Cache;
-use piecework_runner::{handover::OUTBOX_FILE, journal::MAX_OUTPUT_BYTES};
+use piecework_runner::{
+    handover::OUTBOX_FILE,
+    journal::{JOURNAL_FILE, MAX_OUTPUT_BYTES},
+};
 use tokio::time::Instant;
 
 use super::members::{BudgetEnforcer, NodeScan};
 use crate::{
-    batch::charges,
+    batch::{charges, history::job_pod::find_command_container},
     context::Context,
     host::{
         disk,
@@ -116,14 +119,14 @@ impl DiskScanner {
                 continue;
             }
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-            let PodDiskUsage { usage, mut total } =
+            let PodDiskUsage { usage, mut total, output_bytes } =
                 measure(context, pod, MAX_CHARGED_LOG_BYTES).await;
             if let Some(message) = storage_limits::check(pod, &usage) {
                 context.evict(uid, PodEviction { message, by_pressure: false });
             }
             if spec::belongs_to_member(pod) {
                 total += self.measure_deleted(uid).await;
-                pod_sizes.insert(uid.to_owned(), total);
+                pod_sizes.insert(uid.to_owned(), (total, output_bytes));
             }
         }
         let [disk, _] = self.read_space().await;
@@ -187,6 +190,8 @@ pub struct PodDiskUsage {
     pub usage: StorageUsage,
     /// Also includes all logs and waiting results.
     pub total: TreeSize,
+    /// The part of `total` that is on its way to the history: a journal, and its copy in a log.
+    pub output_bytes: u64,
 }
 
 impl PodDiskUsage {
@@ -232,16 +237,21 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
             writable_layer += work;
         }
         let log_bytes = logs.bytes.min(max_log_bytes);
+        if find_command_container(pod) == Some(container.as_str()) {
+            found.output_bytes += log_bytes;
+        }
         found.usage.containers.insert(container, log_bytes.saturating_add(writable_layer.bytes));
         found.total += logs;
         found.total += writable_layer;
     }
-    // The outbox briefly has a copy of the files to collect, which must not count twice. It can be
-    // filled or emptied during the measurement.
-    let measure_outbox = || measure_path(context.paths.batch(uid).join(OUTBOX_FILE));
-    let before = measure_outbox().await.bytes;
+    // The outbox briefly has a copy of the files to collect, which must not count twice. It and the
+    // journal can be filled or emptied during the measurement.
+    let measure_file = |name: &str| measure_path(context.paths.batch(uid).join(name));
+    let outbox = measure_file(OUTBOX_FILE).await.bytes;
+    let journal = measure_file(JOURNAL_FILE).await.bytes;
     let mut results = measure_path(context.paths.batch(uid)).await;
-    let outbox = before.max(measure_outbox().await.bytes);
+    let outbox = outbox.max(measure_file(OUTBOX_FILE).await.bytes);
+    found.output_bytes += journal.max(measure_file(JOURNAL_FILE).await.bytes).min(results.bytes);
     results.bytes = results.bytes.saturating_sub(outbox.min(work_bytes));
     found.total += results;
     let main = find_main_container(pod);

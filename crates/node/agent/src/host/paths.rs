@@ -137,12 +137,6 @@ impl Paths {
         self.member(namespace).join(sanitize(id))
     }
 
-    /// An empty file that says that the history has the output in a member's Pod's logs.
-    pub fn logs_archived(&self, pod: &Pod) -> PathBuf {
-        // Container names have no dots.
-        self.pod_logs(pod).join("logs.archived")
-    }
-
     /// Directory of links to the claims that a member's Pod can write to.
     pub fn claim_links(&self, uid: &str) -> PathBuf {
         self.volumes(uid).join("claims.d")

@@ -21,7 +21,7 @@ pub struct LogQuery {
     /// latest attempt can change while a request is in flight. `RESTART.INDEX` selects one item of
     /// the runner's journal instead of the log.
     pub attempt: Option<String>,
-    /// piecework extension: the bytes of the item's output, in both streams, to leave out.
+    /// piecework extension: the bytes of output, in both streams, to leave out.
     pub offset: u64,
     /// piecework extension: the output of a single item before `offset` may be freed for room.
     pub consume: bool,
@@ -49,6 +49,8 @@ pub struct LogOptions {
     pub whole: bool,
     /// Among records, a gap is a stderr record whose content is `LOG_GAP`.
     pub format: Format,
+    /// The bytes of a log's output to leave out. Only [`Format::Stored`] has any.
+    pub offset: u64,
 }
 
 impl LogOptions {
@@ -141,6 +143,7 @@ impl LogQuery {
             stream,
             whole: is_true(self.whole.as_deref()),
             format,
+            offset: if format == Format::Stored { self.offset } else { 0 },
         })
     }
 }

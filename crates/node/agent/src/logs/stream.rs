@@ -59,6 +59,7 @@ pub(super) async fn send_watched(
     };
     let mut decoder = TextDecoder::new(options.to_text_options());
     decoder.skip_lines(start.position.lines);
+    decoder.skip_bytes(options.offset);
     // A header for each line can make a multiline record 40 times as large.
     let adds_headers = options.timestamps || options.format == Format::Cri;
     let step = if adds_headers { MAX_CONTENT_BYTES } else { usize::MAX };
@@ -107,6 +108,9 @@ pub(super) async fn send_watched(
             return Ok(());
         }
         if has_exited || !follows {
+            if decoder.is_skipping() {
+                reader.send(decoder.mark_gap(LOG_GAP)).await?;
+            }
             if segment.has_lost_output(path).await {
                 reader.send(decoder.mark_gap(LOG_LOSS)).await?;
             }

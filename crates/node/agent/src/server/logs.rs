@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use piecework_batch_api::attempts::find_main_container;
-use piecework_logs::Format;
+use piecework_logs::{Format, OFFSET_RECORD};
 use tokio::{
     sync::mpsc,
     time::{Instant, MissedTickBehavior, interval_at},
@@ -105,6 +105,10 @@ async fn open(
         options.follow && options.format == Format::Stored && options.limit_bytes.is_none();
     let state = state.clone();
     let (sender, receiver) = mpsc::channel(LOG_CHUNKS_QUEUED);
+    if item.is_none() && options.offset > 0 {
+        // The channel is still empty.
+        let _ = sender.try_send(Ok(OFFSET_RECORD.into()));
+    }
     tokio::spawn(async move {
         // Distinguishes a container exit from other reasons for the log to end.
         let has_exited = AtomicBool::new(false);

@@ -23,7 +23,6 @@ use tokio::{
 use super::Worker;
 use crate::{
     batch::{
-        charges,
         history::{RequestError, job_pod::JobPod},
         journal::{control, tracker::BatchTracker},
     },
@@ -105,13 +104,7 @@ impl BatchRead {
             let start = Instant::now();
             let error = match self.tracker.finish(reporter, &report, self.has_succeeded, &log).await
             {
-                Ok(true) => {
-                    let pod = updates.borrow().clone();
-                    if let Some(pod) = pod.filter(|_| job_pod.command_container.is_some()) {
-                        charges::release_logs(context, &pod);
-                    }
-                    return;
-                }
+                Ok(true) => return,
                 Ok(false) => break,
                 Err(error) => error,
             };
@@ -131,7 +124,7 @@ impl BatchRead {
                 && self.tracker.has_reported_finished_items()
             {
                 // The item has failed by its own fault, and would only fill the disk again.
-                return self.tracker.report_without_output(reporter, report).await;
+                return self.tracker.spool_last(reporter, report).await;
             }
             if (has_no_room && should_make_room)
                 || grace_period_end.is_some_and(|end| end.0 <= context.clock.now())

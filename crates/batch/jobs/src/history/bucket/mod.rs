@@ -19,7 +19,7 @@ use piecework_batch_api::{
     transfer::find_bucket,
 };
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_content::{Blob, BlobStore, Bucket};
+use piecework_content::{Blob, BlobStore, Bucket, Repository};
 use piecework_history::{Archive, AttemptQuery, Cursor, PageRequest, RecordQuery};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, MutexGuard, OnceCell};
@@ -233,12 +233,21 @@ impl History for BucketHistory {
         .await
     }
 
-    async fn open_frames(&self, record: &JobRecord, attempt: &Attempt) -> Result<Frames, Failure> {
+    async fn open_frames(
+        &self,
+        record: &JobRecord,
+        attempt: &Attempt,
+        offset: u64,
+    ) -> Result<Frames, Failure> {
         if let Some(digest) = &attempt.output_blob {
-            let blob =
-                self.bucket.get(&digest.parse().map_err(|error| self.describe(error))?).await;
+            let digest = digest.parse().map_err(|error| self.describe(error))?;
+            let blob = match offset {
+                0 => self.bucket.get(&digest).await,
+                // The checksums of the frames and of the attempt still verify the whole.
+                _ => Repository::new(self.bucket.clone(), None).get_rest(&digest, offset).await,
+            };
             let Blob { size, stream } = blob.map_err(|error| self.describe(error))?;
-            return Ok((Box::new(stream.into_async_read()), size));
+            return Ok(Frames { reader: Box::new(stream.into_async_read()), start: offset, size });
         }
         // A small output is part of its record.
         let read = |archive: &Archive| {
@@ -252,7 +261,11 @@ impl History for BucketHistory {
             ArchiveResult::Ok(frames)
         };
         let frames = read(&self.lock().await.archive).map_err(|error| self.describe(error))?;
-        Ok((Box::new(ByteReader::new(frames)), attempt.output_bytes))
+        Ok(Frames {
+            reader: Box::new(ByteReader::new(frames)),
+            start: 0,
+            size: attempt.output_bytes,
+        })
     }
 
     /// Objects in a bucket expire regardless of their readers.

@@ -221,8 +221,12 @@ impl Delivery {
 
     async fn complete(&mut self) -> Option<Chunk> {
         let mut response = self.response.take().unwrap_or_else(|| self.send(Duration::ZERO));
-        let failure = match limit_silence(READ_SILENCE_TIMEOUT, response.try_next()).await.flatten()
-        {
+        let attempt = &self.request.entry.attempt;
+        let is_stored =
+            !self.request.is_running && !attempt.is_from_pod && attempt.output.is_stored();
+        // The reader of stored output replaces a silent connection itself, without starting again.
+        let limit = if is_stored { Duration::MAX } else { READ_SILENCE_TIMEOUT };
+        let failure = match limit_silence(limit, response.try_next()).await.flatten() {
             Ok(Some(chunk)) => {
                 self.response = Some(response);
                 let chunk = self.advance(chunk)?;
@@ -243,8 +247,6 @@ impl Delivery {
         };
         let attempt = &self.request.entry.attempt;
         // A history comes back after an outage, but a node may not.
-        let is_stored =
-            !self.request.is_running && !attempt.is_from_pod && attempt.output.is_stored();
         let limit = if is_stored { Patience::Endless } else { Patience::Brief };
         let failure = self.reconnect.pause_after(failure, limit).await.err()?;
         let item = attempt.index.map(|index| format!("item {index} in ")).unwrap_or_default();

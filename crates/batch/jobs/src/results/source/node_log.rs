@@ -7,9 +7,9 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::{attempts::derive_attempts, history::Attempt};
 use piecework_client::{
     path::object_path,
-    untyped::{ApiClient, Failure, append_query},
+    untyped::{ApiClient, Failure, append_query, describe_request_error},
 };
-use piecework_logs::Stream;
+use piecework_logs::{OFFSET_RECORD, Stream};
 
 use super::{
     chunk::{self, ByteStream, Chunk, ChunkStream, Offset},
@@ -31,7 +31,10 @@ impl NodeLogs {
         let OutputRequest { entry, follows, offset, options, .. } = request;
         let attempt = &entry.attempt;
         let is_previous = self.are_kubelets && self.has_restarted(attempt).await?;
+        let can_resume = !self.are_kubelets && options.is_exact() && *offset != Offset::default();
+        let known = if can_resume { count_bytes(*offset).to_string() } else { String::new() };
         let query = [
+            ("offset", known.as_str()),
             ("previous", format_flag(is_previous)),
             ("follow", format_flag(*follows && !is_previous)),
             ("attempt", &attempt.restart.to_string()),
@@ -46,6 +49,8 @@ impl NodeLogs {
             let mut head = (&mut body).take(MAX_LOG_LINE_BYTES as u64);
             head.read_until(b'\n', &mut first_line).await.map_err(describe_read_error)?;
         }
+        // An older node starts at the beginning again.
+        let has_resumed = can_resume && first_line == OFFSET_RECORD.as_bytes();
         // A kubelet sends both streams as text, even if it has joined a piecework server.
         let has_records =
             piecework_logs::parse(&first_line).is_some_and(|line| line.timestamp().is_some());
@@ -54,7 +59,7 @@ impl NodeLogs {
             true => chunk::decode(log, options.since, options.timestamps),
             false => log.map_ok(|bytes| Chunk::Data(Stream::Stdout, bytes)).boxed(),
         };
-        Ok(chunk::skip(chunks, *offset))
+        Ok(if has_resumed { chunks } else { chunk::skip(chunks, *offset) })
     }
 
     /// Returns whether the attempt's container has been started again. A kubelet ignores the
@@ -150,5 +155,8 @@ fn stream_bytes(body: impl AsyncBufRead + Send + Unpin + 'static) -> ByteStream 
 }
 
 fn describe_read_error(error: std::io::Error) -> Failure {
-    Failure::Connection(format!("failed to read the log stream: {error}"))
+    Failure::Connection(format!(
+        "failed to read the log stream: {}",
+        describe_request_error(&error)
+    ))
 }

@@ -170,7 +170,7 @@ impl Source for RecordSource {
                 Err(failure) if failure.is_not_found() && !request.follows => {
                     let entry = self.find_recorded(attempt).await.ok_or(failure)?;
                     let request = OutputRequest { entry, ..request.clone() };
-                    stored_output::open(&self.history, &self.record, &request).await
+                    stored_output::open(&self.history, &self.record, &self.pods.reconnect, &request)
                 }
                 response => response,
             };
@@ -187,7 +187,7 @@ impl Source for RecordSource {
                 response => return response,
             }
         }
-        stored_output::open(&self.history, &self.record, request).await
+        stored_output::open(&self.history, &self.record, &self.pods.reconnect, request)
     }
 
     fn stores_output(&self) -> bool {

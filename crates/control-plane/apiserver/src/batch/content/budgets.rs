@@ -1,4 +1,7 @@
 //! Measures what is stored for each member of a team, and finds their budgets (spec/team.md).
+//!
+//! Everything that refuses or evicts goes by this report, which counts nothing that can be
+//! reclaimed. So none of them has to reclaim first.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -10,12 +13,12 @@ use piecework_api::{
 use piecework_batch_api::{
     team::read_annotation,
     usage::storage::{
-        MemberStorage, NODE_ANNOTATION, NodeStorage, StorageAmounts, StorageKind, StorageReport,
+        MemberStorage, NODE_ANNOTATION, NodeStorage, StorageKind, StorageReport,
         compute_default_budget,
     },
 };
 use piecework_content::{Allowance, BlobStore};
-use piecework_history::Archive;
+use piecework_history::{Archive, NamespaceSize};
 use piecework_json::Value;
 use tokio::time::{Instant, timeout};
 
@@ -31,6 +34,9 @@ const MIN_REPORT_AGE: Duration = Duration::from_millis(500);
 const MAX_REPORT_AGE: Duration = Duration::from_secs(10);
 /// After this time, a request continues with the previous report.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delivered output may always take this fraction of a budget, so that one runaway Pod does not
+/// cost its member all small results.
+const DELIVERED_DIVISOR: u64 = 10;
 
 /// The latest [`StorageReport`].
 #[derive(Default)]
@@ -117,8 +123,10 @@ impl Content {
     async fn measure_members(&self) -> ApiResult<StorageReport> {
         let mut namespaces = lookup::list_objects(&self.storage, "v1", "Namespace", None).await?;
         namespaces.retain(|namespace| read_annotation(&namespace.object).is_some());
+        let now = self.storage.real_now();
+        let measure = move |archive: &Archive| archive.measure_namespaces(now);
         let results = match self.history.as_ref().filter(|_| !namespaces.is_empty()) {
-            Some(history) => history.executor.run(Pool::Read, Archive::measure_namespaces).await,
+            Some(history) => history.executor.run(Pool::Read, measure).await,
             None => Ok(BTreeMap::new()),
         };
         let results = results.ok();
@@ -146,20 +154,41 @@ impl Content {
                 member.budget_bytes = compute_default_budget(disk.capacity);
             }
         }
+        for (member, namespace) in members.iter().zip(&namespaces) {
+            self.reclaim_delivered(&member.select_budget(None), meta::uid(&namespace.object)).await;
+        }
         Ok(StorageReport { items: members, server_node: self.options.node.clone() })
+    }
+
+    /// Drops the delivered output for which a member's budget has no room.
+    async fn reclaim_delivered(&self, member: &MemberStorage, namespace_uid: &str) {
+        let headroom = member.budget_bytes.saturating_sub(member.used_bytes());
+        let room = headroom.max(member.budget_bytes / DELIVERED_DIVISOR);
+        if let Some(history) = self.history.as_ref().filter(|_| member.delivered_bytes > room) {
+            let uid = namespace_uid.to_owned();
+            let now = self.storage.real_now();
+            // An error is hidden from the executor, which would warn that history is missing.
+            let reclaim = move |archive: &Archive| Ok(archive.reclaim_delivered(&uid, room, now));
+            if let Ok(Err(error)) = history.executor.run(Pool::Download, reclaim).await {
+                tracing::debug!(%error, "failed to drop delivered output");
+            }
+        }
     }
 
     /// Finds a member's quota and what the server holds. What cannot be read keeps its last size.
     async fn measure_member(
         &self,
         namespace: &Value,
-        results: Option<&BTreeMap<String, u64>>,
+        results: Option<&BTreeMap<String, NamespaceSize>>,
     ) -> ApiResult<MemberStorage> {
         let name = meta::name(namespace);
         let uid = meta::uid(namespace);
-        let mut server: StorageAmounts = self.reports.find(name).unwrap_or_default().server;
+        let MemberStorage { mut server, mut delivered_bytes, .. } =
+            self.reports.find(name).unwrap_or_default();
         if let Some(results) = results {
-            server.insert(StorageKind::Results, results.get(uid).copied().unwrap_or_default());
+            let size = results.get(uid).copied().unwrap_or_default();
+            server.insert(StorageKind::Results, size.kept);
+            delivered_bytes = size.delivered;
         }
         let repository = self.open_repository(&format!("{name}.{uid}"));
         if let Ok(limits) = repository.limits().await
@@ -178,6 +207,7 @@ impl Content {
             budget_bytes: budget.unwrap_or(u64::MAX),
             is_default_budget: budget.is_none(),
             server,
+            delivered_bytes,
             ..MemberStorage::default()
         })
     }

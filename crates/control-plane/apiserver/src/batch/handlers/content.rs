@@ -17,7 +17,7 @@ use piecework_content::{
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::tag_filter;
+use super::{range, tag_filter};
 use crate::{
     batch::content::build_not_found_error,
     codec::response::{self, build_json},
@@ -75,7 +75,10 @@ pub(crate) async fn route(
             Response::new(Body::empty())
         }
         (Verb::List, None) => build_json(StatusCode::OK, &repository.limits().await?),
-        (Verb::Get, Some(digest)) => send_blob(exchange, repository.get(&digest).await?),
+        (Verb::Get, Some(digest)) => match range::parse_offset(exchange) {
+            0 => send_blob(exchange, repository.get(&digest).await?, 0),
+            offset => send_blob(exchange, repository.get_rest(&digest, offset).await?, offset),
+        },
         (Verb::Create, None) => {
             let (bytes, _reservation) = exchange.throttle.buffer_body(body).await?;
             let digests: List<Digest> = parse(&bytes)?;
@@ -127,7 +130,7 @@ fn receive_blob(exchange: &Exchange<'_>, body: Body) -> ApiResult<(u64, BlobStre
     Ok((size, chunks.map_err(io::Error::other).boxed()))
 }
 
-fn send_blob(exchange: &Exchange<'_>, mut blob: Blob) -> Response<Body> {
+fn send_blob(exchange: &Exchange<'_>, mut blob: Blob, offset: u64) -> Response<Body> {
     let (size, (sender, mut receiver)) = (blob.size, mpsc::channel(1));
     // Only a task can close the blob when the client stops reading.
     tokio::spawn(async move {
@@ -142,6 +145,7 @@ fn send_blob(exchange: &Exchange<'_>, mut blob: Blob) -> Response<Body> {
     let body = Body::from_stream(stream::poll_fn(move |context| receiver.poll_recv(context)));
     let body = exchange.request.abort_on_shutdown(body);
     let mut response = response::from_body(StatusCode::OK, "application/octet-stream", body);
-    response.headers_mut().insert(CONTENT_LENGTH, size.into());
+    response.headers_mut().insert(CONTENT_LENGTH, size.saturating_sub(offset).into());
+    range::mark_partial(&mut response, offset, size);
     response
 }

@@ -4,4 +4,5 @@ pub(crate) mod content;
 pub(crate) mod history;
 pub(crate) mod image_pin;
 pub(crate) mod queue;
+mod range;
 pub(crate) mod tag_filter;

@@ -21,7 +21,7 @@ use super::{attempt, job_pod::JobPod, reporter::Reporter};
 use crate::{
     host::paths::{Paths, build_log_path, parse_log_directory_uid},
     images::stop_signal::SIGKILL,
-    limits::{CONCURRENT_HISTORY_REPORTS, MAX_SPOOLED_OUTPUT_BYTES, REMOVED_POD_EXIT_TIMEOUT},
+    limits::{CONCURRENT_HISTORY_REPORTS, REMOVED_POD_EXIT_TIMEOUT},
     pod::{container_status::describe_exit, spec},
 };
 
@@ -35,7 +35,7 @@ pub async fn report_remaining(
     data_dir: &Path,
 ) -> Result<(), piecework_runtime::Error> {
     let paths = Paths::new(data_dir.to_owned());
-    let reporter = Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES);
+    let reporter = Reporter::open(client.clone(), &paths);
     // Spooled reports come first, because they know why a container was stopped.
     reporter.flush().await;
     let sandboxes = runtime.list().await?;

@@ -18,7 +18,7 @@ use super::{
     spool::{Cause, Spool},
 };
 use crate::{
-    host::disk,
+    host::{disk, paths::Paths, stats::DiskSpace},
     limits::{
         CONCURRENT_HISTORY_REPORTS, HISTORY_DISCOVERY_PERIOD, HISTORY_REQUEST_TIMEOUT,
         HISTORY_RETRY_CAP, HISTORY_UPLOAD_TIMEOUT, MAX_HISTORY_FAILURES_PER_PASS,
@@ -49,13 +49,22 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// Loads the spool in `directory`, which may hold `max_spool_bytes` of output. Blocking.
-    pub fn open(client: kube::Client, directory: PathBuf, max_spool_bytes: u64) -> Self {
+    /// Loads the spool of a data directory. Blocking.
+    pub fn open(client: kube::Client, paths: &Paths) -> Self {
+        let data = paths.data().to_owned();
+        let measure_free = move || {
+            let disk = DiskSpace::read(&data).filter(|disk| disk.capacity > 0);
+            disk.map_or(u64::MAX, |disk| disk.available())
+        };
+        Self::with_spool(client, Spool::open(paths.spool(), measure_free))
+    }
+
+    pub(super) fn with_spool(client: kube::Client, spool: Spool) -> Self {
         Reporter {
             client,
             state: Mutex::new(ServerState::Available),
             permits: Semaphore::new(CONCURRENT_HISTORY_REPORTS),
-            spool: Arc::new(Spool::open(directory, max_spool_bytes)),
+            spool: Arc::new(spool),
             spooled: Notify::new(),
         }
     }
@@ -67,6 +76,11 @@ impl Reporter {
             ServerState::WithoutHistory { checked_at }
                 if checked_at.elapsed() < HISTORY_DISCOVERY_PERIOD
         )
+    }
+
+    /// Returns whether the disk has room for output that the history has none for. Blocks briefly.
+    pub fn can_spool(&self, bytes: u64) -> bool {
+        bytes <= self.spool.measure_room(Cause::NoRoom)
     }
 
     /// Delivers or spools a report with the output in `log`, which may be removed afterwards.

@@ -1,4 +1,4 @@
-//! A bounded queue of undelivered reports on disk.
+//! A queue of undelivered reports, which grows for as long as the disk has room.
 //!
 //! Entry `N` consists of `N.zst`, the output, and `N.json`, which is written last. Like the logs
 //! that they come from, the files survive a killed process but are not synced. Methods that touch
@@ -17,15 +17,30 @@ use piecework_batch_api::history::OutputState;
 use piecework_runtime::full_disk;
 
 use super::{Report, output::Output};
-use crate::limits::{MAX_SPOOL_MEMORY_BYTES, MAX_SPOOLED_REPORTS};
+use crate::limits::{MAX_SPOOL_MEMORY_BYTES, MAX_UNWRITTEN_REPORTS};
 
-/// A queued report. Its `output_bytes` is the size of its output file.
+/// A queued report.
 #[derive(Clone)]
 pub struct SpoolEntry {
     number: u64,
-    pub report: Report,
-    /// Replaces the output file if the disk was full.
-    unwritten: Option<Vec<u8>>,
+    namespace: String,
+    /// The size of its output file.
+    output_bytes: u64,
+    /// These replace the files if the disk was full.
+    unwritten_report: Option<Box<Report>>,
+    unwritten_output: Option<Vec<u8>>,
+}
+
+impl SpoolEntry {
+    fn new(number: u64, report: &Report) -> Self {
+        SpoolEntry {
+            number,
+            namespace: report.namespace.clone(),
+            output_bytes: report.attempt.output_bytes,
+            unwritten_report: None,
+            unwritten_output: None,
+        }
+    }
 }
 
 /// Why a report is spooled.
@@ -33,7 +48,7 @@ pub struct SpoolEntry {
 pub enum Cause {
     Outage,
     /// The history or a member's budget is full. A member can prolong that at will, so such reports
-    /// may fill only half of the spool.
+    /// may take only half of the room.
     NoRoom,
 }
 
@@ -43,12 +58,16 @@ pub struct Spool {
     entries: Mutex<VecDeque<SpoolEntry>>,
     next_number: AtomicU64,
     output_bytes: AtomicU64,
-    max_output_bytes: u64,
+    /// Returns the free bytes of the disk.
+    measure_free: Box<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl Spool {
     /// Loads the entries in `directory`, which need not exist, and removes incomplete ones.
-    pub fn open(directory: PathBuf, max_output_bytes: u64) -> Self {
+    pub fn open(
+        directory: PathBuf,
+        measure_free: impl Fn() -> u64 + Send + Sync + 'static,
+    ) -> Self {
         let files = fs::read_dir(&directory).into_iter().flatten().flatten();
         let numbers: BTreeSet<u64> =
             files.filter_map(|file| file.path().file_stem()?.to_str()?.parse().ok()).collect();
@@ -57,33 +76,39 @@ impl Spool {
             entries: Mutex::default(),
             next_number: numbers.last().map_or(0, |last| last + 1).into(),
             output_bytes: 0.into(),
-            max_output_bytes,
+            measure_free: Box::new(measure_free),
         };
         for number in numbers {
-            let json = fs::read(spool.report_path(number)).unwrap_or_default();
-            match serde_json::from_slice::<Report>(&json) {
-                Ok(report) => {
+            match spool.read_report(number) {
+                Some(report) => {
                     spool.output_bytes.fetch_add(report.attempt.output_bytes, Relaxed);
-                    spool.entries.lock().push_back(SpoolEntry { number, report, unwritten: None });
+                    spool.entries.lock().push_back(SpoolEntry::new(number, &report));
                 }
-                Err(_) => spool.remove_files(number),
+                None => spool.remove_files(number),
             }
         }
         spool
     }
 
+    fn read_report(&self, number: u64) -> Option<Report> {
+        serde_json::from_slice(&fs::read(self.report_path(number)).ok()?).ok()
+    }
+
+    /// Returns how many more bytes of output fit.
+    pub fn measure_room(&self, cause: Cause) -> u64 {
+        match cause {
+            Cause::Outage => (self.measure_free)(),
+            Cause::NoRoom => {
+                (self.measure_free)().saturating_sub(self.output_bytes.load(Relaxed)) / 2
+            }
+        }
+    }
+
     /// Appends a report. Output that does not fit becomes `Lost`, and a report that cannot be
     /// written is still queued in memory, as is short output.
     pub fn push(&self, mut report: Report, output: Output, cause: Cause) {
-        let (max_reports, max_bytes) = match cause {
-            Cause::Outage => (MAX_SPOOLED_REPORTS, self.max_output_bytes),
-            Cause::NoRoom => (MAX_SPOOLED_REPORTS / 2, self.max_output_bytes / 2),
-        };
+        let max_bytes = self.measure_room(cause);
         let attempt = &mut report.attempt;
-        if self.count() >= max_reports {
-            tracing::warn!(pod = attempt.pod, "the history spool is full; dropping an attempt");
-            return;
-        }
         let number = self.next_number.fetch_add(1, Relaxed);
         let inline = if let Output::Inline(bytes) = &output { Some(bytes.clone()) } else { None };
         let mut unwritten = None;
@@ -100,15 +125,19 @@ impl Spool {
             }
             self.output_bytes.fetch_add(attempt.output_bytes, Relaxed);
         }
+        let mut entry =
+            SpoolEntry { unwritten_output: unwritten, ..SpoolEntry::new(number, &report) };
         let json = serde_json::to_vec(&report).map_err(io::Error::from);
         if let Err(error) = json.and_then(|json| fs::write(self.report_path(number), json)) {
-            tracing::warn!(
-                pod = report.attempt.pod,
-                %error,
-                "failed to spool an attempt; keeping it in memory"
-            );
+            let pod = &report.attempt.pod;
+            if self.count() >= MAX_UNWRITTEN_REPORTS {
+                tracing::warn!(pod, %error, "failed to spool an attempt; dropping it");
+                return self.erase(&entry);
+            }
+            tracing::warn!(pod, %error, "failed to spool an attempt; keeping it in memory");
+            entry.unwritten_report = Some(Box::new(report));
         }
-        self.entries.lock().push_back(SpoolEntry { number, report, unwritten });
+        self.entries.lock().push_back(entry);
     }
 
     /// Copies `output`, and counts in `reserved` the bytes that it adds to the spool's size.
@@ -126,8 +155,9 @@ impl Spool {
             let count = chunk.len();
             let bytes = chunk.len() as u64;
             *reserved += bytes;
-            if self.output_bytes.fetch_add(bytes, Relaxed) + bytes > max_bytes {
-                return Err(io::Error::other("the spool is full"));
+            self.output_bytes.fetch_add(bytes, Relaxed);
+            if *reserved > max_bytes {
+                return Err(io::ErrorKind::StorageFull.into());
             }
             file.write_all(chunk)?;
             reader.consume(count);
@@ -137,8 +167,11 @@ impl Spool {
 
     /// Opens the oldest entry without removing it.
     pub fn open_first(&self) -> Option<(Report, Output)> {
-        let SpoolEntry { number, mut report, unwritten } = self.entries.lock().front()?.clone();
-        if let Some(bytes) = unwritten {
+        let SpoolEntry { number, unwritten_report, unwritten_output, .. } =
+            self.entries.lock().front()?.clone();
+        let mut report =
+            unwritten_report.map(|report| *report).or_else(|| self.read_report(number))?;
+        if let Some(bytes) = unwritten_output {
             return Some((report, Output::Inline(bytes)));
         }
         let attempt = &mut report.attempt;
@@ -167,7 +200,7 @@ impl Spool {
     /// Removes the files of an entry that has left the queue.
     pub fn erase(&self, entry: &SpoolEntry) {
         self.remove_files(entry.number);
-        self.output_bytes.fetch_sub(entry.report.attempt.output_bytes, Relaxed);
+        self.output_bytes.fetch_sub(entry.output_bytes, Relaxed);
     }
 
     /// Moves the oldest entry to the end, and the rest of its namespace just before it, so that
@@ -175,8 +208,8 @@ impl Spool {
     pub fn postpone_first(&self) {
         let mut entries = self.entries.lock();
         let Some(first) = entries.pop_front() else { return };
-        let namespace = &first.report.namespace;
-        entries.make_contiguous().sort_by_key(|entry| entry.report.namespace == *namespace);
+        let namespace = &first.namespace;
+        entries.make_contiguous().sort_by_key(|entry| entry.namespace == *namespace);
         entries.push_back(first);
     }
 

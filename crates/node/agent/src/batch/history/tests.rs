@@ -10,7 +10,7 @@ use piecework_batch_api::history::{Attempt, AttemptEntry, OutputState, Page};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
-use super::{Report, reporter::Reporter};
+use super::{Report, reporter::Reporter, spool::Spool};
 use crate::limits::{HISTORY_DISCOVERY_PERIOD, HISTORY_REQUEST_TIMEOUT, HISTORY_RETRY_CAP};
 
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Fixture {
         self.server.lock().codes = Some((report, discovery));
     }
 
-    pub fn open_reporter(&self, max_spool_bytes: u64) -> Reporter {
+    pub fn open_reporter(&self, free_bytes: u64) -> Reporter {
         let server = Arc::clone(&self.server);
         let service = tower::service_fn(move |request: Request<Body>| {
             let server = Arc::clone(&server);
@@ -73,7 +73,10 @@ impl Fixture {
             }
         });
         let spool = self.directory.path().join("spool");
-        Reporter::open(kube::Client::new(service, "default"), spool, max_spool_bytes)
+        Reporter::with_spool(
+            kube::Client::new(service, "default"),
+            Spool::open(spool, move || free_bytes),
+        )
     }
 
     /// Reports an attempt, then removes its log.
@@ -121,12 +124,22 @@ async fn waits_once_for_a_hung_server_and_retries_later() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn output_without_room_in_the_history_takes_half_of_the_room_on_the_disk() {
+    let fixture = Fixture::new();
+    fixture.respond_with(200, 200);
+    let reporter = fixture.open_reporter(100 << 30);
+    assert!(reporter.can_spool(50 << 30));
+    fixture.report_in("full", &reporter).await;
+    assert!(reporter.can_spool(49 << 30) && !reporter.can_spool(50 << 30));
+}
+
+#[tokio::test(start_paused = true)]
 async fn spool_survives_a_restart_and_reports_lost_output() {
     let fixture = Fixture::new();
     fixture.respond_with(503, 503);
-    // There is room for two outputs, and the first is then damaged.
-    for _ in 0..3 {
-        fixture.report(&fixture.open_reporter(120)).await;
+    // The disk has room for two outputs, and the first is then damaged.
+    for free_bytes in [120, 60, 0] {
+        fixture.report(&fixture.open_reporter(free_bytes)).await;
     }
     fs::write(fixture.directory.path().join("spool/0.zst"), "short").unwrap();
     fs::write(fixture.directory.path().join("spool/9.zst"), "incomplete entry").unwrap();

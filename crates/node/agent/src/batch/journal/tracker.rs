@@ -30,6 +30,8 @@ use crate::{
 
 /// An upper bound for the JSON of an attempt, without its input, message and output.
 const ATTEMPT_BYTES: usize = 1536;
+const PAUSED_MESSAGE: &str = "the output of running items fills the storage budget, until some of \
+    it is read or its item ends";
 
 /// What a journal holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +107,13 @@ impl BatchTracker {
             && self.report_page(reporter, identity).await?
             && Instant::now() < deadline
         {}
-        Ok(self.with_reader(|reader| Ok(reader.journal.get(Slot::Waiting))).await == Some(1))
+        let read = |reader: &mut JournalReader| {
+            Ok([Slot::Waiting, Slot::Paused].map(|slot| reader.journal.get(slot) == 1))
+        };
+        match self.with_reader(read).await.unwrap_or_default() {
+            [true, true] => Err(RequestError::NoRoom(PAUSED_MESSAGE.into())),
+            [is_waiting, _] => Ok(is_waiting),
+        }
     }
 
     /// Reports all remaining items of a container that has ended. If none has started, reports the
@@ -183,8 +191,27 @@ impl BatchTracker {
         self.report_without_output(reporter, container).await;
     }
 
+    /// Reports the current item without waiting for room in the history. Its output goes to the
+    /// spool, if the disk has room for it.
+    pub async fn spool_last(&mut self, reporter: &Reporter, container: Report) {
+        let exit = container.attempt.clone();
+        let last = self.with_reader(move |reader| Ok(reader.read_last(&exit))).await.flatten();
+        let Some((attempt, output)) =
+            last.filter(|(_, output)| reporter.can_spool(output.frames.end - output.frames.start))
+        else {
+            return self.report_without_output(reporter, container).await;
+        };
+        let open = move |attempt: &mut Attempt| {
+            output.open().unwrap_or_else(|_| {
+                attempt.output = OutputState::Lost;
+                Output::EMPTY
+            })
+        };
+        reporter.report_with(container.with_attempt(attempt), open).await;
+    }
+
     /// Reports the end of the container as that of the current item, whose output is lost.
-    pub async fn report_without_output(&self, reporter: &Reporter, mut container: Report) {
+    async fn report_without_output(&self, reporter: &Reporter, mut container: Report) {
         let attempt = &mut container.attempt;
         if self.kind == JournalKind::Batch {
             let Some(index) = self.progress.running else { return };

@@ -14,7 +14,7 @@ use axum::{
     Json, Router,
     body::Body,
     extract::{Query, State},
-    http::{StatusCode, Uri},
+    http::{HeaderMap, StatusCode, Uri},
     response::{IntoResponse, Response},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -29,7 +29,7 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::{ApiClient, Silent};
 use piecework_content::Bucket;
-use piecework_logs::{Checksum, RecordEncoder, Stream};
+use piecework_logs::{Checksum, OFFSET_RECORD, RecordEncoder, Stream};
 use serde_json::{Value, json};
 
 use tokio::time::sleep;
@@ -47,6 +47,8 @@ use crate::{
 };
 
 const BUCKET_URL: &str = "s3://bucket";
+/// Less than a frame.
+const STORED_PIECE_BYTES: usize = 20;
 /// How often the fake looks for changes.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -62,7 +64,7 @@ pub const KINDS: [Kind; 3] = [Kind::Server, Kind::Bucket, Kind::Pods];
 /// What happens to a request for output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The response fails after its first byte of output.
+    /// The response fails after its first byte of output, or its first piece of stored output.
     Break,
     /// The response stops after that byte, and stays open.
     Silence,
@@ -91,6 +93,8 @@ pub struct World {
     has_ended: bool,
     version: u64,
     pub faults: VecDeque<Fault>,
+    /// Makes the server send output from its beginning, unless it is in a journal.
+    pub is_old: bool,
     /// Makes every request fail.
     pub is_down: bool,
     pub has_failing_history: bool,
@@ -315,7 +319,14 @@ impl FakeCluster {
 
     /// Sends one byte of output at a time.
     fn serve_node_log(&self, name: usize, query: &HashMap<String, String>) -> Response {
-        let offset = query.get("offset").map_or(0, |offset| offset.parse().unwrap());
+        let mut offset = query.get("offset").map_or(0, |offset| offset.parse().unwrap());
+        let mut header = "";
+        if offset > 0 && !query["attempt"].contains('.') {
+            match self.world.lock().is_old {
+                true => offset = 0,
+                false => header = OFFSET_RECORD,
+            }
+        }
         let follows = query.contains_key("follow");
         let pieces = stream::unfold((self.clone(), offset), move |(cluster, offset)| async move {
             loop {
@@ -324,22 +335,33 @@ impl FakeCluster {
                     Some(byte) if cluster.kind == Kind::Server => {
                         return Some((encode(byte).0, (cluster, offset + 1)));
                     }
-                    Some(byte) => return Some((byte.into(), (cluster, offset + 1))),
+                    Some(byte) => return Some((Vec::from(byte), (cluster, offset + 1))),
                     None if !follows || pod.exit_code.is_some() => return None,
                     None => sleep(TICK).await,
                 }
             }
         });
+        let pieces =
+            pieces.map(move |piece| [Vec::from(std::mem::take(&mut header)), piece].concat());
         self.apply_fault(pieces.boxed())
     }
 
-    fn serve_stored_log(&self, id: &str) -> Response {
+    fn serve_stored_log(&self, id: &str, headers: &HeaderMap) -> Response {
         let world = self.world.lock();
         let entry = world.records.iter().find(|entry| entry.attempt.id() == id).unwrap();
         let frames = BASE64_STANDARD.decode(entry.inline_output.as_ref().unwrap()).unwrap();
+        let range = headers.get("range").filter(|_| !world.is_old);
         drop(world);
-        let (first, rest) = frames.split_at(frames.len() / 2);
-        self.apply_fault(stream::iter([first.to_vec(), rest.to_vec()]).boxed())
+        let offset = range.map_or(0, |range| {
+            range.to_str().unwrap().trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap()
+        });
+        let pieces =
+            Vec::from_iter(frames[offset..].chunks(STORED_PIECE_BYTES).map(<[u8]>::to_vec));
+        let mut response = self.apply_fault(stream::iter(pieces).boxed());
+        if offset > 0 && response.status().is_success() {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+        response
     }
 
     fn apply_fault(&self, pieces: stream::BoxStream<'static, Vec<u8>>) -> Response {
@@ -360,6 +382,7 @@ impl FakeCluster {
 async fn serve(
     State(cluster): State<FakeCluster>,
     uri: Uri,
+    headers: HeaderMap,
     Query(query): Query<HashMap<String, String>>,
 ) -> Response {
     let path = Vec::from_iter(uri.path().split('/').skip(1));
@@ -403,7 +426,7 @@ async fn serve(
         [.., "pods", name] => Json(find_pod(name)).into_response(),
         [.., "pods", name, "log"] => cluster.serve_node_log(name.parse().unwrap(), &query),
         [.., "items"] => cluster.serve_items(&query).await,
-        [.., "log"] => cluster.serve_stored_log(&query["attempt"]),
+        [.., "log"] => cluster.serve_stored_log(&query["attempt"], &headers),
         _ => refuse(StatusCode::NOT_FOUND),
     }
 }

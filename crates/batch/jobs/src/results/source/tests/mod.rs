@@ -107,6 +107,47 @@ async fn finished_output_continues_after_broken_and_silent_responses() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn output_arrives_although_no_connection_lasts() {
+    for (is_stored, fault) in [true, false]
+        .into_iter()
+        .flat_map(|is_stored| [Fault::Break, Fault::Silence].map(|fault| (is_stored, fault)))
+    {
+        let cluster = FakeCluster::new(Kind::Server);
+        cluster.world.lock().is_manifest = true;
+        let text = "abCd".repeat(10);
+        cluster.run(0, &text, 0).await;
+        if !is_stored {
+            cluster.world.lock().records.clear();
+        }
+        let source = cluster.open(Patience::Brief).await;
+        // After these, a response ends properly, which the reader of a log has to see.
+        let count = if is_stored { 1000 } else { text.len() - 1 };
+        cluster.world.lock().faults.extend(vec![fault; count]);
+        let entry = find_chosen(&source, 0).await;
+        let output = source.read_output(entry, Stage::Finished, ReadOptions::default());
+        // The limit of `collect` would not be enough for this many silent connections.
+        let output = stream::iter(output.collect::<Vec<_>>().await).boxed();
+        assert_eq!(collect(output).await, (text, vec![]), "{is_stored} {fault:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_ignores_offsets_repeats_no_output() {
+    for is_stored in [true, false] {
+        let cluster = FakeCluster::new(Kind::Server);
+        cluster.change(|world| (world.is_manifest, world.is_old) = (true, true));
+        cluster.run(0, "abCd", 0).await;
+        if !is_stored {
+            cluster.world.lock().records.clear();
+        }
+        let source = cluster.open(Patience::Brief).await;
+        cluster.world.lock().faults.extend([Fault::Break; 4]);
+        let found = read_finished(&source, find_chosen(&source, 0).await).await;
+        assert_eq!(found, ("abCd".into(), vec![]), "{is_stored}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn followed_output_has_each_byte_once_and_starts_before_the_attempt_ends() {
     for (kind, fault) in KINDS.into_iter().flat_map(|kind| FAULTS.map(|fault| (kind, fault))) {
         let cluster = FakeCluster::new(kind);

@@ -18,9 +18,8 @@ pub(super) async fn update(
 ) -> ApiResult<Response<Body>> {
     reject_dry_run(request)?;
     let bytes = request.exchange.throttle.read_body(body).await?;
-    let mut lease: LeaseRequest = serde_json::from_slice(&bytes)
+    let lease: LeaseRequest = serde_json::from_slice(&bytes)
         .map_err(|error| Status::bad_request(format!("invalid lease: {error}")))?;
-    lease.is_over_budget = request.describe_full_budget().await?.is_some();
     let scope = request.resolve_scope().await?;
     let record = match request.history.get_summary(uid).await {
         Ok(summary) => summary.record,

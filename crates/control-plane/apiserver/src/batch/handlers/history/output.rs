@@ -18,7 +18,10 @@ use tokio::time::timeout;
 
 use super::{HistoryRequest, report};
 use crate::{
-    batch::history::executor::Pool, codec::response, error::ApiResult, flow_control::long_running,
+    batch::{handlers::range, history::executor::Pool},
+    codec::response,
+    error::ApiResult,
+    flow_control::long_running,
 };
 
 /// How long an upload may make no progress. It has no overall deadline.
@@ -40,8 +43,9 @@ pub(super) async fn download(
     };
     let permit = request.exchange.throttle.open_stream()?;
     let executor = request.history.executor.clone();
+    let offset = if is_text { 0 } else { range::parse_offset(request.exchange) };
     let open = move |archive: &Archive| {
-        let (attempt, frames) = archive.open_output(&uid, &id)?;
+        let (attempt, frames) = archive.open_output_from(&uid, &id, offset)?;
         let reader: Box<dyn Read + Send> =
             if is_text { Box::new(TextReader::new(frames)?) } else { Box::new(frames) };
         Ok((attempt, reader))
@@ -56,6 +60,7 @@ pub(super) async fn download(
     }
     let body = stream_body(request, reader);
     let mut response = response::from_body(StatusCode::OK, content_type, body);
+    range::mark_partial(&mut response, offset, attempt.output_bytes);
     response::add_warnings(response.headers_mut(), gap.as_slice());
     Ok(long_running::hold_during_response(permit, response))
 }
