@@ -176,6 +176,8 @@ print_beyond_the_budget() {
     cksum >printed
   for _ in $(seq "$2"); do cat blob; done | cksum | cmp - printed
   kubectl get pods -o json | { ! grep Evicted; }
+  # The logs of its finished Pods leave room for more.
+  piecework run --attach --host -- echo again | equals again
 }
 
 # shellcheck disable=SC2016

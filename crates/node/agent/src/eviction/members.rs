@@ -31,7 +31,7 @@ use crate::{
     batch::{
         charges::{self, MemberNotes},
         files,
-        history::{attempt::is_fully_reported, job_pod::find_job_uid},
+        history::{attempt::is_fully_reported, job_pod},
     },
     context::{Context, events},
     host::{disk, disk_usage::TreeSize, stats::DiskSpace},
@@ -192,10 +192,12 @@ impl BudgetEnforcer {
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             if spec::has_terminated(pod) {
                 let logs = self.measure_cached(paths.pod_logs(pod), None).await;
-                let is_archived = find_job_uid(pod).is_some()
+                // The cache drops the owner of a finished Pod, so only this file shows a Job.
+                let job_file = paths.pod_logs(pod).join(job_pod::FILE_NAME);
+                let is_archived = self.measure_cached(job_file, None).await.inodes > 0
                     && is_fully_reported(pod)
                     && !scan.context.history.is_disabled();
-                if is_archived && logs.inodes > 0 {
+                if is_archived {
                     held.archived_pods.push(Arc::clone(pod));
                     held.archived_log_bytes += scan.disk.to_bytes(logs);
                 } else {
@@ -350,6 +352,7 @@ async fn remove_logs(context: &Context, pods: &[Arc<Pod>], sizes: &mut CachedSiz
                            its output; see `piecework logs`.";
             events::publish_warning(context, pod, None, "LogsRemoved", message.to_owned());
         }
+        sizes.remove(&(logs.join(job_pod::FILE_NAME), None));
         sizes.remove(&(logs, None));
     }
 }

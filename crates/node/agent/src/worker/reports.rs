@@ -156,8 +156,10 @@ impl Worker {
             reports.pulls.remove(&(attempt.container.clone(), attempt.restart));
             reports.reported.insert(attempt.container.clone(), attempt.restart + 1);
         }
-        let should_save =
-            should_save && !reports.is_saved && running_attempts(observed).next().is_some();
+        // The file also tells that the history has a member's logs, which may then be reclaimed.
+        let releases_logs = !attempts.is_empty() && pod.is_some_and(spec::belongs_to_member);
+        let should_save = !reports.is_saved
+            && (releases_logs || (should_save && running_attempts(observed).next().is_some()));
         let collects = |name: &str| pod.is_some_and(|pod| spec::collects_files(pod, name));
         let should_salvage = attempts.iter().any(|attempt| collects(&attempt.container))
             && !observed.live_attempts().any(|(name, ..)| collects(name))

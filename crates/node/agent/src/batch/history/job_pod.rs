@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// The file in the Pod's log directory. Container names have no dots, so it cannot collide.
-const FILE_NAME: &str = "job.json";
+pub const FILE_NAME: &str = "job.json";
 
 /// A Pod that is, or was, controlled by a Job or named it in its labels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
