@@ -127,12 +127,20 @@ impl ApiBlobs {
     /// [`Error::Unavailable`] if the root has to be stored again.
     pub async fn hold(&self, job_uid: &str, root: &Digest) -> Result<()> {
         let path = format!("blobs?holdFor={job_uid}");
-        let body = encode(&List { items: vec![*root] })?;
-        let response = self.send(Method::POST, &path, body).await??;
-        if !decode::<List<Digest>>(response).await?.items.is_empty() {
+        if !self.post_digests(&path, &[*root]).await?.is_empty() {
             return Err(Error::Unavailable(format!("{root} has expired; store it again")));
         }
         Ok(())
+    }
+
+    /// Returns the digests that the server lacks.
+    async fn post_digests(&self, path: &str, digests: &[Digest]) -> Result<Vec<Digest>> {
+        let post = || async move {
+            let body = encode(&List { items: digests.to_vec() })?;
+            let response = self.send(Method::POST, path, body).await??;
+            Ok(decode::<List<Digest>>(response).await?.items)
+        };
+        repeat_when_stalled(&Notify::new(), post).await
     }
 
     /// Requests the rest of a blob. An older server would send all of it, which is of no use.
@@ -175,10 +183,11 @@ impl ApiBlobs {
         let limit = if method == Method::GET { IDLE_TIMEOUT } else { RESPONSE_TIMEOUT };
         let request = Request::builder().method(method).uri(uri).body(body);
         let request = request.map_err(describe_failure)?;
+        let stall = wait_for_stall(progress, limit);
         let response = tokio::select! {
             biased;
             response = self.client.send(request) => response.map_err(describe_failure)?,
-            () = wait_for_stall(progress, limit) => return Err(describe_failure(io::Error::from(io::ErrorKind::TimedOut))),
+            () = stall => return Err(describe_failure(io::Error::from(io::ErrorKind::TimedOut))),
         };
         if response.status().is_success() {
             return Ok(Ok(response));
@@ -193,9 +202,7 @@ impl BlobStore for ApiBlobs {
     async fn find_missing(&self, digests: &[Digest]) -> Result<Vec<Digest>> {
         let mut missing = Vec::new();
         for chunk in digests.chunks(DIGESTS_PER_REQUEST) {
-            let body = encode(&List { items: chunk.to_vec() })?;
-            let response = self.send(Method::POST, "blobs", body).await??;
-            missing.extend(decode::<List<Digest>>(response).await?.items);
+            missing.extend(self.post_digests("blobs", chunk).await?);
         }
         let mut seen = BTreeSet::new();
         missing.retain(|digest| seen.insert(*digest));
@@ -226,31 +233,16 @@ impl BlobStore for ApiBlobs {
         }
     }
 
-    /// Keeps a stalled attempt going beside the next, because it may only be waiting for its turn or
-    /// for a slow link to empty its buffers.
     async fn put_from(&self, digest: &Digest, size: u64, open: &OpenBlob<'_>) -> Result<()> {
         let progress = Arc::new(Notify::new());
-        let mut attempts = FuturesUnordered::new();
-        let mut delay = SPARE_CONNECTION_DELAY;
-        loop {
+        let upload = || {
             let notifier = progress.clone();
-            let stream =
-                open()?.map_ok(split).try_flatten().inspect(move |_| notifier.notify_one());
-            let attempt = self.put(digest, size, stream.boxed());
-            let is_spare = !attempts.is_empty();
-            attempts.push(async move {
-                match attempt.await {
-                    // The first attempt may have reserved the last of the quota.
-                    Err(_) if is_spare => pending().await,
-                    result => result,
-                }
-            });
-            tokio::select! {
-                biased;
-                Some(result) = attempts.next() => return result,
-                () = wait_for_stall(&progress, delay) => delay *= 2,
+            async move {
+                let pieces = open()?.map_ok(split).try_flatten();
+                self.put(digest, size, pieces.inspect(move |_| notifier.notify_one()).boxed()).await
             }
-        }
+        };
+        repeat_when_stalled(&progress, upload).await
     }
 
     async fn get(&self, digest: &Digest) -> Result<Blob> {
@@ -268,6 +260,30 @@ impl BlobStore for ApiBlobs {
     async fn limits(&self) -> Result<Limits> {
         let response = self.send(Method::GET, "blobs", Body::empty()).await??;
         decode(response).await
+    }
+}
+
+/// Starts another attempt whenever there is no `progress`. A stalled one goes on, because it may only
+/// be waiting for its turn or for a slow link to empty its buffers.
+async fn repeat_when_stalled<T, F: Future<Output = Result<T>>>(
+    progress: &Notify,
+    start: impl Fn() -> F,
+) -> Result<T> {
+    let mut attempts = FuturesUnordered::new();
+    let mut delay = SPARE_CONNECTION_DELAY;
+    loop {
+        let attempt = start();
+        let is_spare = !attempts.is_empty();
+        attempts.push(async move {
+            let result = attempt.await;
+            // The first attempt may have reserved the last of the quota.
+            if is_spare && result.is_err() { pending().await } else { result }
+        });
+        tokio::select! {
+            biased;
+            Some(result) = attempts.next() => return result,
+            () = wait_for_stall(progress, delay) => delay *= 2,
+        }
     }
 }
 
@@ -349,6 +365,23 @@ mod tests {
     async fn silent_connections_of_an_upload_are_replaced() {
         assert_eq!(upload(1, Duration::ZERO).await, (2, 10));
         assert_eq!(upload(2, Duration::ZERO).await, (3, 30));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_search_for_missing_blobs_is_repeated() {
+        let mut delays = [RESPONSE_TIMEOUT * 2, Duration::ZERO].into_iter();
+        let server = tower::service_fn(move |request: Request<Body>| {
+            let delay = delays.next().unwrap();
+            async move {
+                sleep(delay).await;
+                Ok::<_, kube::Error>(Response::new(request.into_body()))
+            }
+        });
+        let blobs = ApiBlobs::new(kube::Client::new(server, "a"), "a");
+        let start = Instant::now();
+        let digests = [Digest::of(b"a")];
+        assert_eq!(blobs.find_missing(&digests).await.unwrap(), digests);
+        assert_eq!(start.elapsed().as_secs(), 10);
     }
 
     #[tokio::test(start_paused = true)]
