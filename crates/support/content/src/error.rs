@@ -73,13 +73,18 @@ impl From<object_store::Error> for Error {
         use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
 
         let first: &(dyn std::error::Error + 'static) = &error;
-        let message = format!("content store: {}", piecework_telemetry::format_error_chain(first));
+        let mut message =
+            format!("content store: {}", piecework_telemetry::format_error_chain(first));
         let causes = || std::iter::successors(Some(first), |&cause| cause.source());
         let response = causes().find_map(|cause| cause.downcast_ref::<RetryError>());
-        let code = response.and_then(find_code).unwrap_or_default();
+        let find = |name| response.and_then(|it| find_element(it, name)).unwrap_or_default();
+        let code = find("Code");
         if ["ExpiredToken", "TokenRefreshRequired"].contains(&code) {
-            // The rest of this response quotes the token.
             return Self::Refused(format!("the AWS keys have expired ({code})"));
+        }
+        // Other elements of the response can quote the session token.
+        if let Some(start) = message.find('<').filter(|_| !code.is_empty()) {
+            message.replace_range(start.., &format!("{code}: {}", find("Message")));
         }
         let is_rejected = response.and_then(RetryError::status).is_some_and(is_final)
             && !TRANSIENT_CODES.iter().any(|part| code.contains(part));
@@ -98,9 +103,9 @@ impl From<object_store::Error> for Error {
     }
 }
 
-/// Returns the `Code` of an error in S3's format.
-fn find_code(response: &RetryError) -> Option<&str> {
-    Some(response.body()?.split_once("<Code>")?.1.split_once('<')?.0)
+/// Returns the text of an element of an error in S3's format.
+fn find_element<'a>(response: &'a RetryError, name: &str) -> Option<&'a str> {
+    Some(response.body()?.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
 /// S3 answers 409 while another operation on the object is in progress.
@@ -123,7 +128,7 @@ mod tests {
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let response = format!(
             "HTTP/1.1 {status} No\r\nconnection: close\r\n\r\n\
-             <Error><Code>{code}</Code><Token-0>secret</Token-0></Error>"
+             <Error><Code>{code}</Code><Message>why</Message><Token-0>secret</Token-0></Error>"
         );
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
@@ -154,6 +159,11 @@ mod tests {
             for error in [bucket.read("a").await.unwrap_err(), bucket.list("a").await.unwrap_err()]
             {
                 assert_eq!(error.is_transient(), is_transient, "{error}");
+                let text = error.to_string();
+                assert!(
+                    text.ends_with(&format!("{code}: why")) && !text.contains("secret"),
+                    "{text}"
+                );
             }
         }
     }
