@@ -5,7 +5,7 @@ use std::{ffi::OsStr, net::Ipv4Addr, path::Path};
 use anyhow::{Context, ensure};
 use kube::config::Kubeconfig;
 
-use crate::host::detect_node_address;
+use crate::{config::read_text, host::detect_node_address};
 
 /// The user name and groups in `DIR/kubeconfig`.
 pub const ADMINISTRATOR: (&str, &[&str]) = ("kubernetes-admin", &["system:masters"]);
@@ -58,7 +58,12 @@ pub fn read_kubeconfig(file: Option<&Path>, context: Option<&str>) -> anyhow::Re
 }
 
 fn read_file(path: &Path) -> anyhow::Result<Kubeconfig> {
-    Kubeconfig::read_from(path).with_context(|| format!("failed to load {}", path.display()))
+    let describe = || format!("failed to load {}", path.display());
+    let text = read_text(path).with_context(describe)?;
+    // Only `read_from` resolves relative paths, but it has no limit and cannot read a pipe again.
+    let parsed =
+        if path.is_file() { Kubeconfig::read_from(path) } else { Kubeconfig::from_yaml(&text) };
+    parsed.with_context(describe)
 }
 
 /// Merges the files of `$KUBECONFIG`. Like kubectl, skips those that do not exist.

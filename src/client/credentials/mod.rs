@@ -17,9 +17,10 @@ use kube::client::Body;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, sign::CertifiedKey};
 use secrecy::ExposeSecret;
+use serde_json::json;
 use tower::BoxError;
 
-use self::source::Source;
+use self::source::{FetchError, Source};
 pub use self::tls::explain_handshake_error;
 
 /// Builds a client with a new connection pool.
@@ -74,8 +75,34 @@ struct Session {
 }
 
 impl Session {
-    /// Repeats the request once after a 401, which means that it has had no effect.
+    /// Answers with 401 if the user has to act, because callers repeat a request after an error.
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        let cause = match self.send_and_renew(request).await {
+            Ok(response) if response.status() == StatusCode::UNAUTHORIZED => {
+                format!(
+                    "{} does not accept the credentials of {}",
+                    self.config.cluster_url, self.source
+                )
+            }
+            Err(error) if error.downcast_ref().is_some_and(FetchError::is_final) => {
+                error.to_string()
+            }
+            result => return result,
+        };
+        let status = json!({
+            "apiVersion": "v1",
+            "kind": "Status",
+            "status": "Failure",
+            "code": 401,
+            "reason": "Unauthorized",
+            "message": format!("Unauthorized: {cause}; log in again"),
+        });
+        let body = Body::from(status.to_string().into_bytes());
+        Ok(Response::builder().status(StatusCode::UNAUTHORIZED).body(body)?)
+    }
+
+    /// Repeats the request once after a 401, which means that it has had no effect.
+    async fn send_and_renew(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (head, body) = request.into_parts();
         let copy = body.try_clone().map(|body| Request::from_parts(head.clone(), body));
         let credential = self.source.get(None).await?;
@@ -121,4 +148,58 @@ fn build_authorization(token: &str) -> anyhow::Result<HeaderValue> {
         .context("the token has a line break or another control character")?;
     value.set_sensitive(true);
     Ok(value)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::{fs, time::Duration};
+
+    use piecework_client::untyped::Failure;
+
+    use super::*;
+
+    fn connect_to_refusing_server(
+        _: &kube::Config,
+        _: ClientConfig,
+    ) -> anyhow::Result<kube::Client> {
+        let refuse =
+            |_: Request<Body>| async { Response::builder().status(401).body(Body::empty()) };
+        Ok(kube::Client::new(tower::service_fn(refuse), "default"))
+    }
+
+    fn build_client(token_file: &std::path::Path) -> kube::Client {
+        let mut config = kube::Config::new("https://a".parse().unwrap());
+        config.accept_invalid_certs = true;
+        config.auth_info.token_file = Some(token_file.display().to_string());
+        authenticate(config, connect_to_refusing_server).unwrap()
+    }
+
+    async fn request(client: &kube::Client) -> Failure {
+        client.apiserver_version().await.unwrap_err().into()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failing_source_is_tried_rarely_and_then_ends_the_command() {
+        let directory = tempfile::tempdir().unwrap();
+        let client = build_client(&directory.path().join("token"));
+        for _ in 0..2 {
+            for _ in 0..5 {
+                assert!(request(&client).await.is_retryable());
+            }
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
+        let failure = request(&client).await;
+        assert!(!failure.is_retryable());
+        assert!(failure.to_string().contains("cannot read the token file"), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn a_refusal_names_the_server_and_the_source() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "revoked").unwrap();
+        let message = request(&build_client(file.path())).await.to_string();
+        let expected = "https://a/ does not accept the credentials of the token file";
+        assert!(message.contains(expected), "{message}");
+    }
 }

@@ -1,8 +1,8 @@
 //! Keeps the current credential of a plugin or a token file, for all clients of the process.
 
-use std::{path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::Arc, time::Duration};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use futures::future::{BoxFuture, FutureExt, Shared};
 use jiff::SignedDuration;
 use kube::config::ExecConfig;
@@ -10,14 +10,43 @@ use parking_lot::Mutex;
 use piecework_client::clock::{Clock, SystemClock};
 use secrecy::ExposeSecret;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::{Credential, build_authorization, plugin};
 
 /// How often a token file is read, as in kubectl.
 const TOKEN_FILE_PERIOD: SignedDuration = SignedDuration::from_mins(1);
+/// The pause after a failed fetch. Each can open a browser, or count towards locking an account.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Fewer failures in a row may be an outage, which a long command should survive.
+const FINAL_FAILURES: u32 = 3;
 
 /// Concurrent requests share one, and it outlasts a request that is given up.
-type Fetch = Shared<BoxFuture<'static, Result<Arc<Credential>, String>>>;
+pub type Fetch = Shared<BoxFuture<'static, Result<Arc<Credential>, FetchError>>>;
+
+/// Why there is no credential.
+#[derive(Debug, Clone)]
+pub struct FetchError {
+    message: String,
+    time: Instant,
+    /// How many fetches in a row have failed.
+    failures: u32,
+}
+
+impl FetchError {
+    /// Returns whether only the user can help, as by logging in again.
+    pub fn is_final(&self) -> bool {
+        self.failures >= FINAL_FAILURES
+    }
+}
+
+impl fmt::Display for FetchError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for FetchError {}
 
 #[derive(Clone)]
 enum Origin {
@@ -58,21 +87,20 @@ impl Source {
     }
 
     /// Returns the current credential, or fetches one if that has expired or is the `rejected` one.
-    pub async fn get(&self, rejected: Option<&Arc<Credential>>) -> anyhow::Result<Arc<Credential>> {
-        self.select_fetch(rejected).await.map_err(|message| anyhow!(message))
-    }
-
-    fn select_fetch(&self, rejected: Option<&Arc<Credential>>) -> Fetch {
+    pub fn get(&self, rejected: Option<&Arc<Credential>>) -> Fetch {
         let is_valid = |credential: &Arc<Credential>| {
             credential.expiry.is_none_or(|expiry| SystemClock.now() < expiry)
                 && rejected.is_none_or(|rejected| !Arc::ptr_eq(rejected, credential))
         };
         let mut latest = self.latest.lock();
         let mut previous = None;
+        let mut failures = 1;
         if let Some(fetch) = &*latest {
             match fetch.peek() {
                 Some(Ok(stale)) if !is_valid(stale) => previous = Some(stale.clone()),
-                Some(Err(_)) => {}
+                Some(Err(error)) if error.time.elapsed() >= RETRY_DELAY => {
+                    failures += error.failures
+                }
                 _ => return fetch.clone(),
             }
         }
@@ -82,9 +110,25 @@ impl Source {
                 Origin::Plugin(exec) => plugin::run(&exec).await,
                 Origin::TokenFile(path) => read_token_file(&path, previous.as_deref()),
             };
-            result.map(Arc::new).map_err(|error| format!("{error:#}"))
+            result.map(Arc::new).map_err(|error| FetchError {
+                message: format!("{error:#}"),
+                time: Instant::now(),
+                failures,
+            })
         };
         latest.insert(fetch.boxed().shared()).clone()
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.origin {
+            Origin::Plugin(exec) => {
+                let program = exec.command.as_deref().unwrap_or_default();
+                write!(formatter, "the credential plugin {program}")
+            }
+            Origin::TokenFile(path) => write!(formatter, "the token file {path}"),
+        }
     }
 }
 

@@ -96,6 +96,9 @@ impl Variant for Limit {
             for name in V{A..P}; do export "$name=$(repeat $(((N + 15) / 16)) x)"; done
             piecework run --host -- true"#)),
         ("configuration_file", FILE.by("pad $N > config; PIECEWORK_CONFIG=config plan -- true")),
+        ("kubeconfig", FILE.by("
+            piecework get jobs --kubeconfig <(pad $N) 2>message || true
+            if grep exceeds message >&2; then exit 2; fi")),
         ("ignore_file", FILE.by("
             mkdir -p up; repeat $N '#' > up/.gitignore; plan --upload up -- true")),
         ("bytes_of_a_list", INPUT.by("first --each-line <(echo a; pad $((N - 2))) -- echo")),
