@@ -226,13 +226,7 @@ async fn check_and_run(
         if let Some(connection) = connection {
             return check_submission(&check, connection, workload, request, &mut interrupts).await;
         }
-        match deferred {
-            0 => print_note("no blockers found"),
-            _ => print_note(&format!(
-                "found {deferred} blocker{} that a Pod of the run has to remove",
-                if deferred == 1 { "" } else { "s" }
-            )),
-        }
+        print_deferred(deferred);
         return Ok(COMPLETE);
     }
     for (name, directory) in &changes.volumes {
@@ -279,11 +273,19 @@ async fn check_submission(
         let documents = submission::check(connection.client.clone(), workload, request).await?;
         check.try_pods(&documents, connection.client, piecework_agent::preview::inspect_pod).await
     };
-    match unless_interrupted(checking, interrupts).await? {
-        0 => print_note("no blockers found"),
-        _ => print_note("no blockers found, but the check is incomplete, as the warnings say"),
-    }
+    print_deferred(unless_interrupted(checking, interrupts).await?);
     Ok(COMPLETE)
+}
+
+/// Concludes a check that has passed, with `count` blockers left for the run to remove.
+fn print_deferred(count: usize) {
+    match count {
+        0 => print_note("no blockers found"),
+        _ => print_note(&format!(
+            "found {count} blocker{} that a Pod of the run has to remove",
+            if count == 1 { "" } else { "s" }
+        )),
+    }
 }
 
 async fn follow(

@@ -47,27 +47,35 @@ eventually "! kubectl run a -n limited --image=a --dry-run=server"
 check 2 -n limited plain.yaml
 grep 'must specify limits.memory' err
 exits 2 piecework submit --check -n limited --image busybox --memory 2Gi -- true
-grep 'exceeded quota' err
+grep -c 'quota.* memory' err | equals 1
 job '' 'resources: {limits: {memory: 1Gi}}' > full.yaml
 kubectl create -n limited -f full.yaml
 kubectl wait -n limited quota/memory --for='jsonpath={.status.used.limits\.memory}=1Gi'
 check 0 -n limited --image busybox --memory 1Gi -- true
 
-# What cannot be checked is said.
+# A check that cannot be made does not pass.
 rm more.yaml
 add namespace new
-check 0 -n new plain.yaml more.yaml
+check 2 -n new plain.yaml more.yaml
 grep 'cannot try its Pod before namespace/new is applied' err
 kubectl create role jobs --verb=create,get,list --resource=jobs
 kubectl create rolebinding jobs --role=jobs --user=ann
 kubectl config view --flatten > ann.conf
 kubectl --kubeconfig ann.conf config set users.kubeconfig.act-as ann
 eventually "kubectl --kubeconfig ann.conf get jobs"
-check 0 --kubeconfig ann.conf job.yaml
+check 2 --kubeconfig ann.conf job.yaml -o json
 grep 'cannot look for Secret "token"' err
 grep 'cannot try its Pod: .*"ann"' err
-grep 'the check is incomplete' err
+grep '"passed": false' out
 kubectl get jobs,pods -o name | equals ''
+
+# Jobs that were created before another was refused are removed, and named.
+kubectl create namespace few
+kubectl create quota jobs -n few --hard=count/jobs.batch=1
+kubectl wait -n few quota/jobs --for='jsonpath={.status.used.count/jobs\.batch}=0'
+sed 's/name: a}/name: b}/' plain.yaml > second.yaml
+exits 2 piecework submit -n few plain.yaml second.yaml
+grep '/a deleted, because' err
 
 job 'os: {name: linux},' 'lifecycle: {stopSignal: SIGINT}, tty: false' > signal.yaml
 for command in 'submit --check' submit; do

@@ -10,8 +10,10 @@ piecework results "$name-three" -o csv | grep -cE '^([123]),.*item \1' | equals 
 exits 1 run failing --array 1-2 -- test {} = 1
 kubectl get pods -l "job-name=$name-failing" -o name | wc -l | equals 2
 
-# Kubernetes fails the Pod for its proxy. The result is still there.
-exits 1 run proxy-fails --set "${label}[proxy]=fails" --array 1 -- echo item {}
+# Kubernetes fails the Pod for its proxy. The result is still there, and records overrule the Job.
+code=1
+[ -z "${PIECEWORK_BUCKET-}" ] || code=0
+exits $code run proxy-fails --set "${label}[proxy]=fails" --array 1 -- echo item {}
 piecework results "$name-proxy-fails" > out || true
 equals 'item 1' < out
 
@@ -24,7 +26,7 @@ cat why
 grep 'a-proxy, which the cluster has added' why
 grep 'Running items' why && exit 1
 piecework cancel "$name-open"
-wait $! && exit 1
+exits $code wait $!
 cat open.err
 sort open.out | xargs | equals 'item 1 item 2'
 

@@ -60,7 +60,7 @@ pub struct Submission<'a> {
     pub resources: Resources,
     /// Set if a Job's namespace may not exist until other objects have been created.
     pub awaits_namespace: bool,
-    /// Set if no Job may be created.
+    /// Set for `--check`, which creates no Job, and tries the Pods itself.
     pub is_only_checked: bool,
     /// Says whether to repeat a creation that is still failing after this long.
     pub is_transient: fn(&Failure, Duration) -> bool,
@@ -210,7 +210,7 @@ impl<'a> Submission<'a> {
             reporter.inform(&warning);
         }
         capacity::check(client, job, request.detach).await?;
-        if !is_temporary {
+        if !(is_temporary || self.is_only_checked) {
             quota::check(client, &job.namespace().unwrap_or_default(), job).await;
         }
         notice::check(client, job, request).await?;
@@ -333,8 +333,7 @@ impl<'a> Submission<'a> {
         if plan.origin == JobOrigin::Options {
             capacity::choose_parallelism(self.client, &mut plan.job).await?;
         }
-        self.is_only_checked = is_dry_run;
-        self.prepare([&mut plan], false, reporter).await?;
+        self.prepare([&mut plan], is_dry_run, reporter).await?;
         if is_dry_run {
             return Ok(None);
         }
@@ -448,7 +447,14 @@ impl<'a> Submission<'a> {
     /// Deletes the inputs and the Jobs of the current stage.
     pub async fn roll_back(&self, reporter: &dyn Reporter) {
         for job in &self.jobs {
-            if !clean_up(&job.format_title(), delete(self.client, job), reporter).await {
+            let title = job.format_title();
+            let deleting = async {
+                delete(self.client, job).await?;
+                reporter
+                    .inform(&format!("{title} deleted, because the submission has not finished"));
+                Ok::<_, Failure>(())
+            };
+            if !clean_up(&title, deleting, reporter).await {
                 return;
             }
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use piecework_api::admission::quota::QuotaError;
 use piecework_batch_api::launcher;
 use piecework_client::{
     path::escape,
@@ -34,13 +35,16 @@ use crate::{
 /// Returns the errors that a node would report for a Pod, as pairs of field and message.
 pub type InspectPod = fn(&Pod, &[Arc<ConfigMap>], &[Arc<Secret>]) -> Vec<(String, String)>;
 
+const PERMISSION_HELP: &str =
+    "ask for that permission, or leave out --check; the Job does not need it";
+
 impl Check<'_> {
     /// Tries one Pod of each of the valid `documents` in a dry run, and reads what it refers to.
-    /// Returns the number of checks that were impossible, each of which it has reported.
+    /// Returns the number of blockers that the workload may remove itself, which it has reported.
     ///
     /// # Errors
     ///
-    /// Fails with the list of blockers, or if the server is unreachable.
+    /// Fails with the list of blockers and impossible checks, or if the server is unreachable.
     pub fn try_pods<'a>(
         &'a self,
         documents: &'a [Document],
@@ -51,7 +55,7 @@ impl Check<'_> {
             let client = &self.connect(client, false);
             let resources = Resources::discover(client).await?;
             let creator = Creator { client, resources, namespace: self.namespace, documents };
-            let mut target = Target { creator, inspect, unchecked: Vec::new() };
+            let mut target = Target { creator, inspect, deferred: Vec::new() };
             let mut findings = Vec::new();
             for (index, document) in documents.iter().enumerate() {
                 let namespace = document.namespace().unwrap_or(self.namespace);
@@ -61,9 +65,9 @@ impl Check<'_> {
                     findings.extend(target.check(template).await?);
                 }
             }
-            target.unchecked.iter().for_each(|note| self.reporter.warn(&neutralize(note)));
+            target.deferred.iter().for_each(|note| self.reporter.warn(&neutralize(note)));
             if findings.is_empty() {
-                return Ok(target.unchecked.len());
+                return Ok(target.deferred.len());
             }
             let mut report = Report::default();
             report.add(documents, &findings, &[]);
@@ -77,14 +81,15 @@ impl Check<'_> {
 struct Target<'a> {
     creator: Creator<'a>,
     inspect: InspectPod,
-    /// Says what could not be checked, and why.
-    unchecked: Vec<String>,
+    /// Describes what is missing but may be provided by the workload.
+    deferred: Vec<String>,
 }
 
 impl<'a> Target<'a> {
     async fn check(&mut self, template: Template) -> Result<Vec<Finding>, Failure> {
-        // A resident Pod would be stored.
-        let mut template = Template { replicas: 1, is_resident: false, ..template };
+        // A resident Pod would be stored, and only a gang needs all its Pods at once.
+        let replicas = if template.is_resident { 1 } else { template.replicas };
+        let mut template = Template { replicas, is_resident: false, ..template };
         // The inputs that it mounts are created with the Job.
         template.pod.spec.iter_mut().for_each(launcher::remove);
         let mut blockers = self.read_references(&template).await?;
@@ -100,7 +105,7 @@ impl<'a> Target<'a> {
                 })
             {
                 let text = format!("{}, but {} may change that", blocker.message, provider.title());
-                self.note(&template, &text);
+                self.deferred.push(documents[template.document].format_message("", &text));
                 continue;
             }
             // The usual remedies are options for a temporary server.
@@ -112,23 +117,26 @@ impl<'a> Target<'a> {
         Ok(findings)
     }
 
-    async fn try_admission(&mut self, template: &mut Template) -> Result<Vec<Blocker>, Failure> {
+    async fn try_admission(&self, template: &mut Template) -> Result<Vec<Blocker>, Failure> {
         let namespace = template.namespace().to_owned();
         if let Some(title) = self.find_unapplied_policy(&namespace).await {
-            self.note(template, &format!("cannot try its Pod before {title} is applied"));
-            return Ok(Vec::new());
+            let message = format!("cannot try its Pod before {title} is applied");
+            return Ok(vec![describe_unchecked(message, "apply that first, or leave out --check")]);
         }
         let mut blockers = admit(self.creator.client, template, true).await?;
-        blockers.retain(|Blocker { cause, message, .. }| match cause {
+        blockers.retain_mut(|blocker| match &blocker.cause {
             Cause::MissingObject { kind, name } => {
                 self.find_document(kind, &namespace, name).is_none()
             }
-            // Others will give back their share.
-            Cause::Quota => Shortage::is_permanent(message),
-            // A controller creates the real Pods, so the user needs no such right.
-            _ if message.contains(r#"cannot create resource "pods""#) => {
-                self.note(template, &format!("cannot try its Pod: {message}"));
-                false
+            // Others will give back their share of a quota that is merely in use.
+            Cause::Quota => {
+                QuotaError::parse_shortage(&blocker.message).is_none()
+                    || Shortage::is_permanent(&blocker.message)
+            }
+            _ if blocker.message.contains(r#"cannot create resource "pods""#) => {
+                let message = format!("cannot try its Pod: {}", blocker.message);
+                *blocker = describe_unchecked(message, PERMISSION_HELP);
+                true
             }
             _ => true,
         });
@@ -155,7 +163,7 @@ impl<'a> Target<'a> {
 
     /// Returns a blocker for each missing object and key. Admission finds a missing ServiceAccount
     /// too, but not everyone may try a Pod.
-    async fn read_references(&mut self, template: &Template) -> Result<Vec<Blocker>, Failure> {
+    async fn read_references(&self, template: &Template) -> Result<Vec<Blocker>, Failure> {
         let namespace = template.namespace();
         let mut blockers = Vec::new();
         let mut config_maps = Vec::new();
@@ -180,7 +188,8 @@ impl<'a> Target<'a> {
                 Err(failure) if failure.is_not_found() => blockers.push(blocker),
                 Err(failure) if failure.code() == 403 => {
                     let reason = read_message(&failure);
-                    self.note(template, &format!("cannot look for {kind} {name:?}: {reason}"));
+                    let message = format!("cannot look for {kind} {name:?}: {reason}");
+                    blockers.push(describe_unchecked(message, PERMISSION_HELP));
                 }
                 Err(failure) => return Err(failure),
             }
@@ -195,10 +204,11 @@ impl<'a> Target<'a> {
         let Creator { documents, namespace: default, .. } = self.creator;
         Some(&documents[find_document(documents, default, (kind, namespace, name))?])
     }
+}
 
-    fn note(&mut self, template: &Template, text: &str) {
-        self.unchecked.push(self.creator.documents[template.document].format_message("", text));
-    }
+/// A check that is impossible has not passed.
+fn describe_unchecked(message: String, help: &str) -> Blocker {
+    Blocker::new(Cause::Rejected, "", message).with_remedy(help, [])
 }
 
 /// Reads an object of the core group.

@@ -196,6 +196,8 @@ pub fn apply_records(job: &mut Job, tallies: &Tallies, exists: bool, now: Time) 
         Some(JobOutcome::Complete) if succeeded != items => {
             ("Failed", "ResultLost", "results in the bucket have expired or are damaged")
         }
+        // Kubernetes also fails a Pod for a container that the cluster has added.
+        Some(JobOutcome::Failed) if succeeded == items => ("Complete", "CompletionsReached", ""),
         None if !exists && succeeded == items => ("Complete", "CompletionsReached", ""),
         None if !exists && succeeded.len() + failed.len() == items.len() => {
             ("Failed", "FailedIndexes", "Job has failed indexes")
@@ -268,6 +270,7 @@ mod tests {
             (finish("Failed", "0,2", "1"), true, "s s ff s s", (Some(Failed), "11,12,14,15", "13")),
             (finish("Failed", "0,2", "1"), true, "s s - - s", (Some(Failed), "11,12,15", "13,14")),
             (finish("Failed", "0,2", "1"), true, "s s s i s", (Some(Failed), "11-13,15", "")),
+            (finish("Failed", "0,2", "1"), true, "s s s s s", (Some(Complete), "11-15", "")),
             (json!({}), true, "s s ff s s", (None, "11,12,14,15", "")),
             (json!({}), false, "s s s s s", (Some(Complete), "11-15", "")),
             (json!({}), false, "s s ff s s", (Some(Failed), "11,12,14,15", "13")),
