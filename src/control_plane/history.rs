@@ -79,6 +79,7 @@ impl HistoryConfig {
                     max_age: age,
                     max_failure_age: age,
                     max_bytes: u64::MAX,
+                    has_chosen_size: false,
                     ends_with_job,
                 };
                 return Archive::open(&self.directory, self.limits.apply(unlimited));

@@ -53,7 +53,7 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
         database.write(|db| db.execute(sql, [time.as_microsecond()]))?;
     }
     // Only a size that somebody has chosen is a reason to drop output that nobody has read.
-    if retention.max_bytes == Retention::default().max_bytes
+    if retention.has_default_size()
         && let Some(directory) = database.directory.as_ref().filter(|_| database.shared.is_none())
     {
         let disk = rustix::fs::statvfs(directory.as_path()).map_err(std::io::Error::from)?;

@@ -94,7 +94,7 @@ impl Archive {
             let (earlier, known) = Delivered::load(db, job)?;
             let new = items.difference(&known);
             let bytes = earlier.bytes + measure_outputs(db, job, &new)?;
-            let items = ItemIndexes::from_iter(known.iter().chain(new.iter())).to_string();
+            let items = ItemIndexes::from_iter(known.iter().chain(new.iter())).to_compact_string();
             Delivered { reader: reader.to_owned(), items, bytes }.save(db, job)
         })
     }

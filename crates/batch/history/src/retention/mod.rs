@@ -28,6 +28,8 @@ pub struct Retention {
     /// The size of the whole archive, in bytes. Output that was not delivered may exceed the
     /// default while the disk has room.
     pub max_bytes: u64,
+    /// Whether `max_bytes` was given, even if it equals the default.
+    pub has_chosen_size: bool,
     /// Whether new records are removed with their Job. This is not stored with the other limits.
     pub ends_with_job: bool,
 }
@@ -38,6 +40,7 @@ impl Default for Retention {
             max_age: 30 * DAY,
             max_failure_age: 90 * DAY,
             max_bytes: 10 << 30,
+            has_chosen_size: false,
             ends_with_job: false,
         }
     }
@@ -59,11 +62,15 @@ impl Retention {
         private::write(&directory.join(LIMITS_FILE), &self.encode()?)
     }
 
+    fn has_default_size(&self) -> bool {
+        !self.has_chosen_size && self.max_bytes == Retention::default().max_bytes
+    }
+
     pub(crate) fn encode(self) -> io::Result<String> {
         Ok(serde_json::to_string(&RetentionOverrides {
             max_age_seconds: Some(self.max_age.as_secs()),
             max_failure_age_seconds: Some(self.max_failure_age.as_secs()),
-            max_bytes: Some(self.max_bytes),
+            max_bytes: (!self.has_default_size()).then_some(self.max_bytes),
         })?)
     }
 }
@@ -86,7 +93,24 @@ impl RetentionOverrides {
                 .max_failure_age_seconds
                 .map_or(base.max_failure_age, Duration::from_secs),
             max_bytes: self.max_bytes.unwrap_or(base.max_bytes),
+            has_chosen_size: self.max_bytes.is_some() || base.has_chosen_size,
             ..base
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chosen_size_is_remembered_even_if_it_equals_the_default() {
+        let directory = tempfile::tempdir().unwrap();
+        for max_bytes in [None, Some(Retention::default().max_bytes)] {
+            let flags = RetentionOverrides { max_bytes, ..RetentionOverrides::default() };
+            flags.apply(Retention::default()).save(directory.path()).unwrap();
+            let stored = Retention::load(directory.path()).unwrap();
+            assert_eq!(stored.has_default_size(), max_bytes.is_none());
         }
     }
 }

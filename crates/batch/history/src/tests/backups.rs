@@ -7,7 +7,7 @@ fn online_backup_has_records_outputs_and_limits() {
     let ((source, archive), target) = (open(u64::MAX), tempfile::tempdir().unwrap());
     let file = target.path().join("backup");
     let root = target.path().join("history");
-    let limits = Retention { max_bytes: 1 << 40, ..Retention::default() };
+    let limits = Retention { max_bytes: 1 << 40, has_chosen_size: true, ..Retention::default() };
     limits.save(source.path()).unwrap();
     let large: Vec<u8> = (0..251).cycle().take(3 << 20).collect();
     add(&archive, "a", [attempt(0, false, b"small")]);

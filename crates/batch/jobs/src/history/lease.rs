@@ -20,6 +20,8 @@ const LEASE_SECONDS: u64 = 300;
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval after a failure, and while the Job may need the room of delivered items.
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
+/// A renewal lists all delivered items, so it waits one more interval for each of this many.
+const ITEMS_PER_INTERVAL: usize = 50_000;
 /// How long a reader waits for its lease to start or end.
 const FOREGROUND_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -77,7 +79,8 @@ impl Holder {
     async fn renew(self: Arc<Self>, mut reply: Reply) {
         let mut sent_at = Instant::now();
         loop {
-            sleep(BUSY_INTERVAL).await;
+            let intervals = 1 + self.delivered.lock().len() / ITEMS_PER_INTERVAL;
+            sleep(BUSY_INTERVAL * intervals as u32).await;
             let is_urgent = match reply {
                 Reply::Granted => !self.delivered.lock().is_empty(),
                 Reply::Refused => false,

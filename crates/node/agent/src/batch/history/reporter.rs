@@ -215,9 +215,14 @@ impl Reporter {
         let mut result = Ok(());
         while failures < self.spool.count().min(max_failures) {
             let spool = Arc::clone(&self.spool);
-            if let Ok(Some((report, output))) = disk::run_blocking(move || spool.open_first()).await
-                && let Err(error) = self.send(&report, output, SPOOLED_UPLOAD_TIMEOUT).await
-            {
+            let sent = match disk::run_blocking(move || spool.open_first()).await.flatten() {
+                Ok(Some((report, output))) => {
+                    self.send(&report, output, SPOOLED_UPLOAD_TIMEOUT).await
+                }
+                Ok(None) => Ok(()),
+                Err(error) => Err(RequestError::Transient(error.to_string())),
+            };
+            if let Err(error) = sent {
                 self.spool.postpone_first();
                 match error {
                     RequestError::TimedOut(_) => return Err(error),

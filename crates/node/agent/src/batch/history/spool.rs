@@ -80,18 +80,21 @@ impl Spool {
         };
         for number in numbers {
             match spool.read_report(number) {
-                Some(report) => {
+                Ok(report) => {
                     spool.output_bytes.fetch_add(report.attempt.output_bytes, Relaxed);
                     spool.entries.lock().push_back(SpoolEntry::new(number, &report));
                 }
-                None => spool.remove_files(number),
+                Err(error) if is_damage(&error) => spool.remove_files(number),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to read a spooled attempt; keeping it")
+                }
             }
         }
         spool
     }
 
-    fn read_report(&self, number: u64) -> Option<Report> {
-        serde_json::from_slice(&fs::read(self.report_path(number)).ok()?).ok()
+    fn read_report(&self, number: u64) -> io::Result<Report> {
+        Ok(serde_json::from_slice(&fs::read(self.report_path(number))?)?)
     }
 
     /// Returns how many more bytes of output fit.
@@ -165,18 +168,28 @@ impl Spool {
         Ok(())
     }
 
-    /// Opens the oldest entry without removing it.
-    pub fn open_first(&self) -> Option<(Report, Output)> {
-        let SpoolEntry { number, unwritten_report, unwritten_output, .. } =
-            self.entries.lock().front()?.clone();
-        let mut report =
-            unwritten_report.map(|report| *report).or_else(|| self.read_report(number))?;
+    /// Opens the oldest entry without removing it. Returns `None` if its report is damaged.
+    ///
+    /// # Errors
+    ///
+    /// Fails if its files may become readable again.
+    pub fn open_first(&self) -> io::Result<Option<(Report, Output)>> {
+        let Some(entry) = self.entries.lock().front().cloned() else { return Ok(None) };
+        let SpoolEntry { number, unwritten_report, unwritten_output, .. } = entry;
+        let read = unwritten_report.map_or_else(|| self.read_report(number), |report| Ok(*report));
+        let mut report = match read {
+            Err(error) if is_damage(&error) => {
+                tracing::warn!(%error, "dropping a spooled attempt that is damaged");
+                return Ok(None);
+            }
+            report => report?,
+        };
         if let Some(bytes) = unwritten_output {
-            return Some((report, Output::Inline(bytes)));
+            return Ok(Some((report, Output::Inline(bytes))));
         }
         let attempt = &mut report.attempt;
         if attempt.output_bytes == 0 {
-            return Some((report, Output::EMPTY));
+            return Ok(Some((report, Output::EMPTY)));
         }
         let output = File::open(self.output_path(number)).and_then(|file| {
             match file.metadata()?.len() == attempt.output_bytes {
@@ -184,12 +197,15 @@ impl Spool {
                 false => Err(io::ErrorKind::UnexpectedEof.into()),
             }
         });
-        let output = output.unwrap_or_else(|error| {
-            tracing::warn!(pod = attempt.pod, %error, "failed to read spooled output");
-            attempt.output = OutputState::Lost;
-            Output::EMPTY
-        });
-        Some((report, output))
+        let output = match output {
+            Err(error) if is_damage(&error) => {
+                tracing::warn!(pod = attempt.pod, %error, "failed to read spooled output");
+                attempt.output = OutputState::Lost;
+                Output::EMPTY
+            }
+            output => output?,
+        };
+        Ok(Some((report, output)))
     }
 
     /// Removes the oldest entry from the queue. Pass it to [`Self::erase`] afterwards.
@@ -231,4 +247,11 @@ impl Spool {
     fn output_path(&self, number: u64) -> PathBuf {
         self.directory.join(format!("{number}.zst"))
     }
+}
+
+/// Returns whether a file is missing, short or malformed, so that reading it again cannot help.
+fn is_damage(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+
+    matches!(error.kind(), NotFound | InvalidData | UnexpectedEof)
 }

@@ -150,6 +150,28 @@ async fn spool_survives_a_restart_and_reports_lost_output() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_spooled_report_outlasts_a_failure_to_read_it() {
+    for name in ["spool/0.json", "spool/0.zst"] {
+        let fixture = Fixture::new();
+        fixture.respond_with(503, 503);
+        let reporter = fixture.open_reporter(u64::MAX);
+        fixture.report(&reporter).await;
+        fixture.respond_with(200, 200);
+        let path = fixture.directory.path().join(name);
+        let bytes = fs::read(&path).unwrap();
+        // A link to itself makes every read fail.
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        reporter.flush().await;
+        assert!(fixture.list_outputs().is_empty());
+        fs::remove_file(&path).unwrap();
+        fs::write(&path, bytes).unwrap();
+        reporter.flush().await;
+        assert_eq!(fixture.list_outputs(), [OutputState::Complete]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unwritable_spool_loses_only_the_output() {
     let fixture = Fixture::new();
     fs::write(fixture.directory.path().join("spool"), "not a directory").unwrap();
