@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::Request;
+use http_body_util::BodyExt;
 use kube::client::{Body, retry::RetryPolicy};
 use parking_lot::Mutex;
 use piecework_client::untyped::describe_request_error;
@@ -57,7 +58,11 @@ pub fn connect_to_process(
                 .await?
                 .map_err(|error| format!("{url}: {}", describe_request_error(&error)))?;
             pending.sent_at = None;
-            Ok::<_, BoxError>(response)
+            let hear = move |frame| {
+                watchdog.hear();
+                frame
+            };
+            Ok::<_, BoxError>(response.map(|body| body.map_frame(hear)))
         }
     });
     Ok(kube::Client::new(service, namespace))

@@ -6,6 +6,7 @@
 use std::{error::Error, fmt, future::pending, sync::Arc, time::Duration};
 
 use http::{Method, Request};
+use piecework_content::api::UploadProgress;
 use procfs::process::Process;
 use tokio::{
     sync::{Notify, watch},
@@ -116,6 +117,11 @@ impl Watchdog {
         watchdog
     }
 
+    /// Notes a sign of life, which a probe may miss on a saturated link or behind a full proxy.
+    pub fn hear(&self) {
+        self.heard.notify_one();
+    }
+
     /// Sends a request, and waits for the start of its response until the server's deadline.
     pub async fn send<B, T, E, F: Future<Output = Result<T, E>>>(
         &self,
@@ -135,16 +141,25 @@ impl Watchdog {
             }
             pending::<()>().await;
         };
+        let progress = request.extensions().get::<UploadProgress>().cloned();
+        let uploading = async {
+            let Some(UploadProgress(progress)) = progress else { return pending().await };
+            loop {
+                progress.notified().await;
+                self.hear();
+            }
+        };
         tokio::select! {
             biased;
             _ = state.wait_for(|state| *state == State::Expired) => {}
             response = send(request) => {
                 if response.is_ok() {
-                    self.heard.notify_one();
+                    self.hear();
                 }
                 return Ok(response);
             }
             () = explaining => {}
+            () = uploading => {}
         }
         let mut text = self.peer.describe_silence(DEADLINE_SECONDS);
         if method != Method::GET {
@@ -241,6 +256,22 @@ mod tests {
         server.is_up.send_replace(false);
         sleep(Duration::from_secs(11)).await;
         assert_eq!(server.notes.lock().len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_that_makes_progress_needs_no_answer_to_a_probe() {
+        let server = Server::start(false);
+        let progress = Arc::new(Notify::new());
+        let request = Request::put("/blobs/a").extension(UploadProgress(progress.clone()));
+        let upload = |_| async {
+            for _ in 0..100 {
+                sleep(Duration::from_secs(3)).await;
+                progress.notify_waiters();
+            }
+            Ok::<_, ()>(())
+        };
+        server.watchdog.send(request.body(()).unwrap(), upload).await.unwrap().unwrap();
+        assert!(server.notes.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]

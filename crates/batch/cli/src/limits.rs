@@ -24,6 +24,8 @@ pub const MAX_CONCURRENT_WAITS: usize = 64;
 pub const WAIT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a Job may stay unchanged before `wait` looks for the reason.
 pub const WAIT_REASON_DELAY: Duration = Duration::from_secs(10);
+/// That time doubles up to this while the Job stays unchanged.
+pub const MAX_WAIT_REASON_DELAY: Duration = Duration::from_secs(300);
 /// How often `wait` reads the record of a Job that it cannot watch.
 pub const RECORD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Jobs in the table of `history` without `--limit`.

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{
     StreamExt, TryStreamExt,
-    future::{pending, ready},
+    future::ready,
     stream::{self, FuturesUnordered},
 };
 use http::{
@@ -165,7 +165,7 @@ impl ApiBlobs {
     }
 
     async fn send(&self, method: Method, path: &str, body: Body) -> Result<Reply> {
-        self.send_with_progress(method, path, body, &Notify::new()).await
+        self.send_with_progress(method, path, body, &Arc::default()).await
     }
 
     async fn send_with_progress(
@@ -173,7 +173,7 @@ impl ApiBlobs {
         method: Method,
         path: &str,
         body: Body,
-        progress: &Notify,
+        progress: &Arc<Notify>,
     ) -> Result<Reply> {
         let namespace = &self.namespace;
         if !namespace.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
@@ -181,8 +181,8 @@ impl ApiBlobs {
         }
         let uri = format!("/apis/piecework.dev/v1/namespaces/{namespace}/{path}");
         let limit = if method == Method::GET { IDLE_TIMEOUT } else { RESPONSE_TIMEOUT };
-        let request = Request::builder().method(method).uri(uri).body(body);
-        let request = request.map_err(describe_failure)?;
+        let request = Request::builder().extension(UploadProgress(progress.clone()));
+        let request = request.method(method).uri(uri).body(body).map_err(describe_failure)?;
         let stall = wait_for_stall(progress, limit);
         let response = tokio::select! {
             biased;
@@ -216,7 +216,7 @@ impl BlobStore for ApiBlobs {
         let notifier = progress.clone();
         let slot = source_error.clone();
         let stream: BlobStream = Box::pin(stream.map(move |chunk| {
-            notifier.notify_one();
+            notifier.notify_waiters();
             chunk.map_err(|error| io::Error::from(slot.lock().insert(error).kind()))
         }));
         let path = format!("blobs/{digest}?size={size}");
@@ -263,26 +263,30 @@ impl BlobStore for ApiBlobs {
     }
 }
 
+/// An extension of a request, which tells the transport whenever a part of the body has been sent.
+#[derive(Clone)]
+pub struct UploadProgress(pub Arc<Notify>);
+
 /// Starts another attempt whenever there is no `progress`. A stalled one goes on, because it may only
 /// be waiting for its turn or for a slow link to empty its buffers.
 async fn repeat_when_stalled<T, F: Future<Output = Result<T>>>(
     progress: &Notify,
     start: impl Fn() -> F,
 ) -> Result<T> {
-    let mut attempts = FuturesUnordered::new();
+    let mut attempts = FuturesUnordered::from_iter([start()]);
     let mut delay = SPARE_CONNECTION_DELAY;
     loop {
-        let attempt = start();
-        let is_spare = !attempts.is_empty();
-        attempts.push(async move {
-            let result = attempt.await;
-            // The first attempt may have reserved the last of the quota.
-            if is_spare && result.is_err() { pending().await } else { result }
-        });
         tokio::select! {
             biased;
-            Some(result) = attempts.next() => return result,
-            () = wait_for_stall(progress, delay) => delay *= 2,
+            Some(result) = attempts.next() => match result {
+                // Another attempt can still succeed, and may have reserved the last of the quota.
+                Err(Error::Unavailable(_) | Error::Full(_)) if !attempts.is_empty() => {}
+                result => return result,
+            },
+            () = wait_for_stall(progress, delay) => {
+                delay *= 2;
+                attempts.push(start());
+            }
         }
     }
 }
@@ -328,6 +332,7 @@ fn describe_failure(error: impl std::error::Error) -> Error {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use futures::future::pending;
     use tokio::time::{Instant, sleep};
 
     use super::*;
@@ -387,6 +392,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_upload_is_sent_once() {
         assert_eq!(upload(0, Duration::from_secs(9)).await, (1, 16 * 9));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timeout_of_a_silent_connection_does_not_end_its_replacement() {
+        assert_eq!(upload(1, Duration::from_secs(19)).await, (2, 10 + 16 * 19));
     }
 
     #[tokio::test(start_paused = true)]

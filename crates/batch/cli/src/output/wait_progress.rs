@@ -23,7 +23,10 @@ use piecework_jobs::{
 };
 
 use super::progress_bar;
-use crate::{Context, limits::WAIT_REASON_DELAY};
+use crate::{
+    Context,
+    limits::{MAX_WAIT_REASON_DELAY, WAIT_REASON_DELAY},
+};
 
 /// One bar for the items of all Jobs. Dropping it clears the bar.
 pub struct WaitProgress {
@@ -54,13 +57,17 @@ impl WaitProgress {
         let mut printed = BTreeSet::new();
         let client = context.client.silence();
         let read_version = || self.versions.lock().get(&job.uid).cloned();
+        let mut delay = WAIT_REASON_DELAY;
         loop {
-            let _turn = self.turn.lock().await;
             let before = read_version();
-            tokio::time::sleep(WAIT_REASON_DELAY).await;
+            tokio::time::sleep(delay).await;
+            let _turn = self.turn.lock().await;
             if read_version() != before {
+                delay = WAIT_REASON_DELAY;
                 continue;
             }
+            // Many Jobs that wait for hours must not keep the server busy.
+            delay = MAX_WAIT_REASON_DELAY.min(delay * 2);
             let Ok(snapshot) = Box::pin(why::gather(&client, &*context.clock, &job)).await else {
                 continue;
             };
