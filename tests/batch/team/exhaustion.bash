@@ -165,7 +165,10 @@ upload_too_much() {
 
 print_too_much() {
   piecework submit --name greedy --host --array 1-100 -j 1 -- head -c 8M /dev/urandom
-  eventually 'piecework why greedy | tee why | grep budget'
+  eventually 'piecework why greedy | tee why | grep "exceeded quota.*budget"'
+  # The Job waits without a Pod, and has lost nothing.
+  eventually 'kubectl get job greedy -o "jsonpath={.status.active}" | { ! grep .; }'
+  kubectl get job greedy -o 'jsonpath={.status.failedIndexes}' | equals ''
 }
 
 # print_beyond_the_budget BYTES ITEMS PARALLELISM
@@ -178,6 +181,17 @@ print_beyond_the_budget() {
   kubectl get pods -o json | { ! grep Evicted; }
   # The logs of its finished Pods leave room for more.
   piecework run --attach --host -- echo again | equals again
+}
+
+read_only_once_the_budget_is_full() {
+  head -c 4M /dev/urandom >blob
+  # The pause lets the server measure between items.
+  script='cat blob; sleep 0.2'
+  piecework run --attach --host -j 1 --array 1-40 --batch 40 --shell -- "$script" | {
+    eventually 'kubectl get events | grep "FailedCreate.*budget"' </dev/null >&2
+    cksum >printed
+  }
+  for _ in $(seq 40); do cat blob; done | cksum | cmp - printed
 }
 
 # shellcheck disable=SC2016

@@ -124,6 +124,12 @@ fn a_sweep_can_print_more_than_the_budget(Sweep(budget, arguments): Sweep) {
 }
 
 #[host_test(Root)]
+fn a_batch_waits_for_a_slow_reader_and_loses_nothing() {
+    let team = start_with_budget("30Mi");
+    call(&team.bob, "piecework kubeconfig; read_only_once_the_budget_is_full");
+}
+
+#[host_test(Root)]
 fn only_delivered_output_makes_room_for_later_jobs() {
     let team = start_with_budget("30Mi");
     call(&team.bob, "piecework kubeconfig; reclaim_earlier_output");

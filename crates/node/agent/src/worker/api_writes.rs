@@ -39,8 +39,21 @@ pub async fn write_status(
 ///
 /// Returns the API error, unless the Pod is already gone or has been replaced.
 pub async fn final_delete(context: &Context, pod: &Pod) -> Result<(), kube::Error> {
+    delete_within(context, pod, Some(0)).await
+}
+
+/// Deletes the Pod with this grace period, or else its own.
+///
+/// # Errors
+///
+/// Returns the API error, unless the Pod is already gone or has been replaced.
+pub async fn delete_within(
+    context: &Context,
+    pod: &Pod,
+    grace_period_seconds: Option<u32>,
+) -> Result<(), kube::Error> {
     let parameters = DeleteParams {
-        grace_period_seconds: Some(0),
+        grace_period_seconds,
         preconditions: Some(Preconditions {
             uid: pod.metadata.uid.clone(),
             resource_version: None,

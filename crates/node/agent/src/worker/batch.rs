@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::reserved::WAITING_TO_STORE_REASON;
+use piecework_api::{admission::quota::QuotaError, reserved::WAITING_TO_STORE_REASON};
 use piecework_batch_api::{
     extensions::FAIL_STOPPED_PODS_ANNOTATION,
     history::{Attempt, STOPPED_REASON},
@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::Worker;
+use super::{Worker, api_writes};
 use crate::{
     batch::{
         history::{RequestError, job_pod::JobPod},
@@ -95,7 +95,8 @@ impl BatchRead {
                 }
                 Err(error) => error.to_string(),
             };
-            return self.explain_wait(context, updates.borrow().as_deref(), &cause);
+            let pod = updates.borrow().clone();
+            return self.handle_wait(context, pod.as_deref(), &cause).await;
         }
         let log = build_log_path(&job_pod.log_directory, &self.container.container, 0);
         let mut backoff =
@@ -131,7 +132,7 @@ impl BatchRead {
             {
                 break;
             }
-            self.explain_wait(context, Some(&pod), &error.to_string());
+            self.handle_wait(context, Some(&pod), &error.to_string()).await;
             // A large upload that does not fit takes the disk's free space while it lasts.
             let wasted = if has_no_room { start.elapsed() } else { Duration::ZERO };
             sleep(backoff.record_failure() + wasted).await;
@@ -140,13 +141,21 @@ impl BatchRead {
         self.tracker.abandon(reporter, report).await;
     }
 
-    fn explain_wait(&mut self, context: &Context, pod: Option<&Pod>, cause: &str) {
+    /// Says why a result waits. A batch whose member is over the budget could wait for days with
+    /// CPUs that others need, so it is deleted. The history then takes its results, and the rest of
+    /// its items wait for a new Pod.
+    async fn handle_wait(&mut self, context: &Context, pod: Option<&Pod>, cause: &str) {
         let now = Instant::now();
         let due_at = self.notice_at.get_or_insert(now + WAITING_NOTICE_DELAY);
         if let Some(pod) = pod.filter(|_| *due_at <= now) {
             *due_at = now + WAIT_EVENT_INTERVAL.unsigned_abs();
             let message = format!("Failed to store the output; retrying: {cause}");
             events::publish_warning(context, pod, None, WAITING_TO_STORE_REASON, message);
+            if QuotaError::parse_over_budget(cause).is_some()
+                && let Err(error) = Box::pin(api_writes::delete_within(context, pod, None)).await
+            {
+                tracing::warn!(%error, "failed to stop a batch that is over its storage budget");
+            }
         }
     }
 }

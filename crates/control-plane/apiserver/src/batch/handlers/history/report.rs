@@ -4,7 +4,7 @@
 
 use axum::body::Body;
 use http::{Response, StatusCode};
-use piecework_api::{meta, status::Status};
+use piecework_api::{admission::quota::QuotaError, meta, status::Status};
 use piecework_batch_api::{
     history::{Attempt, AttemptEntry, Page},
     items::batch::BATCH_INDEXES_ANNOTATION,
@@ -88,7 +88,8 @@ pub(super) async fn admit(
                 if may_add_results(pod)
                     && let Some(excess) = request.describe_full_budget().await?
                 {
-                    return Err(Status::failure(507, "InsufficientStorage", excess).into());
+                    let message = QuotaError::OverBudget(excess).to_string();
+                    return Err(Status::failure(507, "InsufficientStorage", message).into());
                 }
                 for entry in &mut group {
                     history.classify_report(pod, &mut entry.attempt).await?;
