@@ -9,9 +9,9 @@ use std::{
 };
 
 use piecework_cli::submission::Workload;
+use piecework_content::Digest;
 use piecework_jobs::submit::request::SubmitRequest;
 use piecework_manifests::error::RunError;
-use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
 use crate::client::print_note;
@@ -35,7 +35,7 @@ pub async fn acquire(
     let namespace = &request.namespace;
     let is_detached = request.detach;
     let locks = data_dir.join(DIRECTORY);
-    let path = locks.join(hex::encode(Sha256::digest(format!("{namespace}/{name}/{directory}"))));
+    let path = locks.join(Digest::of(format!("{namespace}/{name}/{directory}").as_bytes()).hex());
     let describe = |error: io::Error| {
         RunError::rejected(format!("cannot lock job/{name} in {}: {error}", locks.display()))
     };

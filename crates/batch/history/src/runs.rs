@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
+use piecework_content::Digest;
 
 use crate::{Result, database::Database, directory, lock};
 
@@ -18,7 +18,7 @@ const DIRECTORY: &str = "runs";
 pub(crate) struct RunLocks(Mutex<BTreeMap<String, File>>);
 
 fn lock_path(root: &Path, run: &str) -> PathBuf {
-    root.join(DIRECTORY).join(hex::encode(Sha256::digest(run)))
+    root.join(DIRECTORY).join(Digest::of(run.as_bytes()).hex())
 }
 
 impl RunLocks {

@@ -1,11 +1,11 @@
 //! The parameters and rows of queries. Both databases use SQLite's value types.
 
+use piecework_content::Digest;
 use rusqlite::{
     ToSql,
     types::{Assign, FromSql, FromSqlError, FromSqlResult, ValueRef},
 };
 use serde::{Serialize, de::DeserializeOwned};
-use sha2::{Digest, Sha256};
 use tokio_postgres::types::{self as postgres, Type};
 
 /// The expression of the index `scheduled_runs`.
@@ -200,6 +200,6 @@ impl<T: DeserializeOwned> FromSql for Json<T> {
 
 /// Shortens an ID to an integer key.
 pub(crate) fn hash_id(id: &str) -> i64 {
-    let digest = Sha256::digest(id);
+    let digest = *Digest::of(id.as_bytes()).as_bytes();
     i64::from_le_bytes(std::array::from_fn(|position| digest[position]))
 }

@@ -10,8 +10,8 @@ use piecework_api::bootstrap_token::{
     CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, KUBECONFIG, SIGNATURE_PREFIX, Token,
 };
 use piecework_client::Api;
+use ring::digest::{SHA256, digest};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
-use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{
@@ -34,7 +34,7 @@ pub struct Trust {
 /// Fails if `der` is not an X.509 certificate.
 pub fn compute_pin(der: &[u8]) -> Result<String, Error> {
     let (_, certificate) = X509Certificate::from_der(der).map_err(Error::InvalidCertificate)?;
-    Ok(format!("sha256:{}", hex::encode(Sha256::digest(certificate.public_key().raw))))
+    Ok(format!("sha256:{}", hex::encode(digest(&SHA256, certificate.public_key().raw))))
 }
 
 struct CaCertificate {

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use sha2::{Digest, Sha256};
+use piecework_content::Digest;
 
 use crate::{error::StartError, identity::Identity};
 
@@ -16,7 +16,7 @@ pub struct StaticTokens {
 }
 
 fn hash_token(token: &str) -> [u8; 32] {
-    Sha256::digest(token).into()
+    *Digest::of(token.as_bytes()).as_bytes()
 }
 
 impl StaticTokens {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{DecodingKey, EncodingKey};
+use piecework_content::Digest;
 use piecework_json::{Value, json};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
-use sha2::{Digest, Sha256};
 
 use super::{Error, error::invalid};
 
@@ -42,7 +42,7 @@ impl TokenKey {
             .map_err(invalid("not a P-256 key"))?;
         let encoding_key = EncodingKey::from_ec_der(key.secret_pkcs8_der());
         let public_key = pair.public_key_raw().to_vec();
-        let id = URL_SAFE_NO_PAD.encode(Sha256::digest(&public_key));
+        let id = URL_SAFE_NO_PAD.encode(Digest::of(&public_key).as_bytes());
         Ok(TokenKey(Arc::new(KeyMaterial { encoding_key, public_key, id })))
     }
 

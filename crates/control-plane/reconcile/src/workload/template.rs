@@ -6,7 +6,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use piecework_codec::Codec;
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 
 use crate::{job::template::format_generate_name, ownership};
 
@@ -35,10 +35,10 @@ pub fn build_pod<K: Metadata<Ty = ObjectMeta>>(owner: &K, template: &PodTemplate
 ///
 /// The hash may differ between versions, so compare templates to decide whether they are equal.
 pub fn compute_template_hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String {
-    Sha256::new()
-        .chain_update(template.to_json().unwrap_or_default())
-        .chain_update(collision_count.unwrap_or(0).to_le_bytes())
-        .finalize()
+    let mut bytes = template.to_json().unwrap_or_default();
+    bytes.extend(collision_count.unwrap_or(0).to_le_bytes());
+    digest(&SHA256, &bytes)
+        .as_ref()
         .iter()
         .take(HASH_LENGTH)
         .map(|byte| char::from(HASH_ALPHABET[usize::from(*byte) % HASH_ALPHABET.len()]))

@@ -21,7 +21,6 @@ use piecework_runtime::Runtime;
 use piecework_scripted_runtime::{Behaviour, ScriptedExit, ScriptedRuntime};
 use piecework_store::embedded::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 use tokio::{
     sync::{mpsc, watch},
@@ -229,7 +228,7 @@ fn write_image_layout(root: &Path) {
     let blobs = root.join("blobs/sha256");
     std::fs::create_dir_all(&blobs).unwrap();
     let put = |bytes: &[u8]| {
-        let digest = hex::encode(Sha256::digest(bytes));
+        let digest = piecework_content::Digest::of(bytes).hex();
         std::fs::write(blobs.join(&digest), bytes).unwrap();
         (format!("sha256:{digest}"), bytes.len())
     };

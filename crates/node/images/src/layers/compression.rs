@@ -1,9 +1,7 @@
-//! Decompresses, hashes and size-limits archive streams. The format (gzip, zstd or none) is
-//! detected from magic bytes, not the media type.
+//! Decompresses and size-limits archive streams. The format (gzip, zstd or none) is detected
+//! from magic bytes, not the media type.
 
 use std::io::{self, BufRead, BufReader, Read};
-
-use sha2::{Digest, Sha256};
 
 /// Returns a reader for the decompressed content of `source`.
 pub fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<Box<dyn Read + Send + 'a>> {
@@ -19,10 +17,9 @@ pub fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<Box<dyn Read 
     }
 }
 
-/// A reader that hashes its input and fails after `limit` bytes.
+/// A reader that fails after `limit` bytes.
 pub struct MeteredReader<R> {
     inner: R,
-    digest: Sha256,
     bytes_read: u64,
     limit: u64,
 }
@@ -30,17 +27,7 @@ pub struct MeteredReader<R> {
 impl<R: Read> MeteredReader<R> {
     /// Wraps `inner`, allowing at most `limit` bytes.
     pub fn new(inner: R, limit: u64) -> Self {
-        Self { inner, digest: Sha256::new(), bytes_read: 0, limit }
-    }
-
-    /// Drains the input and returns its `sha256:…` digest and size.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a read error or if the limit is exceeded.
-    pub fn finish(mut self) -> io::Result<(String, u64)> {
-        io::copy(&mut self, &mut io::sink())?;
-        Ok((format!("sha256:{}", hex::encode(self.digest.finalize())), self.bytes_read))
+        Self { inner, bytes_read: 0, limit }
     }
 }
 
@@ -54,7 +41,6 @@ impl<R: Read> Read for MeteredReader<R> {
                 format!("the archive unpacks to more than {} bytes", self.limit),
             ));
         }
-        self.digest.update(&buffer[..count]);
         Ok(count)
     }
 }
@@ -85,13 +71,10 @@ mod tests {
 
     #[test]
     fn stops_at_the_limit() {
-        let zeros = io::repeat(0).take(1000);
-        let error = MeteredReader::new(zeros, 999).finish().unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
-        let (digest, read) = MeteredReader::new(&b""[..], 0).finish().unwrap();
-        assert_eq!(
-            (digest.as_str(), read),
-            ("sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", 0)
-        );
+        let read = |limit| {
+            io::copy(&mut MeteredReader::new(io::repeat(0).take(1000), limit), &mut io::sink())
+        };
+        assert_eq!(read(999).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        assert_eq!(read(1000).unwrap(), 1000);
     }
 }

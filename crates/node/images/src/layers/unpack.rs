@@ -52,8 +52,6 @@ pub enum UnpackMode {
 /// The result of unpacking an archive.
 #[derive(Debug)]
 pub struct UnpackSummary {
-    /// The digest of the uncompressed archive, which is a layer's diff ID.
-    pub digest: String,
     /// Device nodes that were left out.
     pub skipped_devices: u64,
     /// Whether the archive omitted parent directories. They inherit attributes, so the result is
@@ -81,8 +79,8 @@ struct Unpacker<'a> {
     pax: PaxRecords,
 }
 
-/// Unpacks an uncompressed tar stream into the empty directory `target`. `lower` lists the lower
-/// layers, lowest first.
+/// Unpacks an uncompressed tar stream into the empty directory `target`, and reads it to its end.
+/// `lower` lists the lower layers, lowest first.
 ///
 /// # Errors
 ///
@@ -133,9 +131,8 @@ pub fn unpack(
         part.set(ArchivePart::headers(end));
     }
     unpacker.finish()?;
-    let (digest, _) = archive.into_inner().inner.finish().map_err(to_archive_error)?;
+    io::copy(&mut archive.into_inner().inner, &mut io::sink()).map_err(to_archive_error)?;
     Ok(UnpackSummary {
-        digest,
         skipped_devices: unpacker.skipped_devices,
         depends_on_lower: unpacker.depends_on_lower,
     })

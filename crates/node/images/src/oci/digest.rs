@@ -1,7 +1,9 @@
 //! Content digests in the algorithms that containerd verifies: SHA-256, SHA-384 and SHA-512.
 
+use std::io::{self, Read};
+
 use oci_spec::image::{Digest, DigestAlgorithm};
-use sha2::{Sha256, Sha384, Sha512, digest::DynDigest};
+use ring::digest::{Context, SHA256, SHA384, SHA512};
 
 /// Parses a digest, or returns `None` if it is malformed or uses an unsupported algorithm.
 pub fn parse(text: &str) -> Option<Digest> {
@@ -31,21 +33,18 @@ pub fn compute(bytes: &[u8], expected: Option<&str>) -> String {
 /// Computes a digest incrementally.
 pub struct Hasher {
     algorithm: DigestAlgorithm,
-    state: Box<dyn DynDigest + Send>,
+    state: Context,
 }
 
 impl Hasher {
     /// Uses the algorithm of `expected`, or SHA-256.
     pub fn new(expected: Option<&str>) -> Self {
-        match expected.and_then(parse).as_ref().map(Digest::algorithm) {
-            Some(DigestAlgorithm::Sha384) => {
-                Self { algorithm: DigestAlgorithm::Sha384, state: Box::<Sha384>::default() }
-            }
-            Some(DigestAlgorithm::Sha512) => {
-                Self { algorithm: DigestAlgorithm::Sha512, state: Box::<Sha512>::default() }
-            }
-            _ => Self { algorithm: DigestAlgorithm::Sha256, state: Box::<Sha256>::default() },
-        }
+        let (algorithm, function) = match expected.and_then(parse).as_ref().map(Digest::algorithm) {
+            Some(DigestAlgorithm::Sha384) => (DigestAlgorithm::Sha384, &SHA384),
+            Some(DigestAlgorithm::Sha512) => (DigestAlgorithm::Sha512, &SHA512),
+            _ => (DigestAlgorithm::Sha256, &SHA256),
+        };
+        Self { algorithm, state: Context::new(function) }
     }
 
     /// Adds `bytes` to the digest.
@@ -54,7 +53,25 @@ impl Hasher {
     }
 
     /// Returns `ALGORITHM:HEX`.
-    pub fn finish(mut self) -> String {
-        format!("{}:{}", self.algorithm, hex::encode(self.state.finalize_reset()))
+    pub fn finish(self) -> String {
+        format!("{}:{}", self.algorithm, hex::encode(self.state.finish()))
+    }
+
+    /// Returns a reader that adds what it reads from `source` to the digest.
+    pub fn watch(&mut self, source: impl Read) -> impl Read {
+        HashingReader { source, hasher: self }
+    }
+}
+
+struct HashingReader<'a, R> {
+    source: R,
+    hasher: &'a mut Hasher,
+}
+
+impl<R: Read> Read for HashingReader<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.source.read(buffer)?;
+        self.hasher.update(&buffer[..count]);
+        Ok(count)
     }
 }

@@ -11,7 +11,6 @@ use std::{
 
 use base64::Engine;
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 
 use super::credential_helper;
 use crate::{
@@ -202,14 +201,14 @@ impl Keyring {
 
     /// Returns a hash that identifies the keyring without revealing its secrets.
     pub(crate) fn fingerprint(&self) -> String {
-        let mut digest = Sha256::new();
+        let mut digest = piecework_content::Hasher::new();
         for entry in &self.entries {
             for text in [&entry.host, &entry.path, &entry.user, &entry.password] {
-                digest.update((text.len() as u64).to_be_bytes());
+                digest.update(&(text.len() as u64).to_be_bytes());
                 digest.update(text.as_bytes());
             }
         }
-        hex::encode(digest.finalize())
+        digest.finish().hex()
     }
 }
 

@@ -9,14 +9,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File, OpenOptions},
-    io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    io::{self, BufReader, Read, Seek},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    },
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use parking_lot::Mutex;
+use rustix::fs::{AtFlags, CWD, linkat};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::{
     Error, Image,
@@ -26,7 +30,7 @@ use crate::{
     },
     limits::{self, Meter, UnpackLimits},
     oci::{
-        digest,
+        digest::{self, Hasher},
         document::{Configuration, Manifest, ManifestOrIndex, parse_configuration, parse_document},
         reference::Reference,
     },
@@ -142,6 +146,8 @@ pub struct ExclusiveGuard {
 #[derive(Debug)]
 pub struct AddGuard {
     lock: LockFile,
+    /// The digests of the blobs that its holder has just hashed.
+    pub verified: Mutex<BTreeSet<String>>,
 }
 
 /// Unlocks when dropped. Closing is not enough: a child process, such as a credential helper,
@@ -192,6 +198,10 @@ fn extract_digest_hex(digest: &str) -> Result<&str, Error> {
 /// Returns whether content is missing or corrupt. Other I/O errors may be transient.
 pub fn is_corruption(error: &Error) -> bool {
     !matches!(error, Error::Io { source, .. } if source.kind() != io::ErrorKind::NotFound)
+}
+
+fn buffer<R: Read>(source: R) -> BufReader<R> {
+    BufReader::with_capacity(limits::COPY_BUFFER_BYTES, source)
 }
 
 /// Makes the directory's entries durable.
@@ -260,7 +270,7 @@ impl ContentStore {
         Self::create_directories(&self.root)?;
         let lock = self.open_lock_file("content.lock")?;
         lock.0.lock_shared().map_err(|e| Error::io("lock the image store", e))?;
-        Ok(AddGuard { lock })
+        Ok(AddGuard { lock, verified: Mutex::default() })
     }
 
     /// Returns the path of a blob.
@@ -302,25 +312,60 @@ impl ContentStore {
             return Ok((digest.to_string(), size));
         }
         let mut file = self.create_temporary_file()?;
-        let mut digest = crate::oci::digest::Hasher::new(expected.map(|(digest, _)| digest));
-        let mut buffer = vec![0; limits::COPY_BUFFER_BYTES];
-        let mut total = 0u64;
-        let allowed = expected.map_or(self.limits.bytes, |(_, size)| size);
-        loop {
-            let count = source.read(&mut buffer).map_err(|e| Error::io("read a blob", e))?;
-            if count == 0 {
-                break;
-            }
-            total += count as u64;
-            if total > allowed {
-                return Err(Error::Invalid(format!(
-                    "a blob exceeds its allowed size of {allowed} bytes"
-                )));
-            }
-            digest.update(&buffer[..count]);
-            file.write_all(&buffer[..count]).map_err(|e| Error::io("write a blob", e))?;
+        let limit = self.limit_blob(expected).saturating_add(1);
+        io::copy(&mut buffer(source.take(limit)), file.as_file_mut())
+            .map_err(|e| Error::io("copy a blob", e))?;
+        self.verify_blob(file, expected)
+    }
+
+    /// Like [`Self::add_blob`], but stores `source` itself if the filesystem can link it. Nobody
+    /// may change it afterwards.
+    pub fn adopt_blob(
+        &self,
+        mut source: File,
+        expected: Option<(&str, u64)>,
+    ) -> Result<(String, u64), Error> {
+        let original = format!("/proc/self/fd/{}", source.as_raw_fd());
+        let link = |path: &Path| {
+            linkat(CWD, original.as_str(), CWD, path, AtFlags::SYMLINK_FOLLOW)?;
+            source.try_clone()
+        };
+        let linked = tempfile::Builder::new().make_in(self.root.join("tmp"), link);
+        let Ok(file) = linked else { return self.add_blob(&mut source, expected) };
+        let link = file.path().to_owned();
+        let added = self.verify_blob(file, expected);
+        // If the blob was stored from this file before, the rename has left both names.
+        let _ = fs::remove_file(link);
+        added
+    }
+
+    fn limit_blob(&self, expected: Option<(&str, u64)>) -> u64 {
+        expected.map_or(self.limits.bytes, |(_, size)| size)
+    }
+
+    /// Hashes a temporary file, and moves it into place.
+    fn verify_blob(
+        &self,
+        file: tempfile::NamedTempFile,
+        expected: Option<(&str, u64)>,
+    ) -> Result<(String, u64), Error> {
+        let mut source = file.as_file();
+        let mut hasher = Hasher::new(expected.map(|(digest, _)| digest));
+        let hashed = std::thread::scope(|scope| {
+            // Writing to the disk takes about as long as hashing.
+            let syncing = scope.spawn(|| file.as_file().sync_data());
+            source.rewind()?;
+            let total = io::copy(&mut buffer(hasher.watch(source)), &mut io::sink());
+            syncing.join().expect("a sync does not panic").and(total)
+        });
+        let total = hashed.map_err(|e| Error::io("write a blob", e))?;
+        let allowed = self.limit_blob(expected);
+        if total > allowed {
+            return Err(Error::Invalid(format!(
+                "a blob exceeds its allowed size of {allowed} bytes"
+            )));
         }
-        let actual = digest.finish();
+        let actual = hasher.finish();
         if let Some((expected, size)) = expected
             && (actual != expected || total != size)
         {
@@ -378,12 +423,12 @@ impl ContentStore {
     /// those are used as they are.
     fn compute_layer_paths(&self, diff_ids: &[String]) -> Result<Vec<[PathBuf; 2]>, Error> {
         let layers = self.root.join("layers");
-        let mut chain = Sha256::new();
+        let mut chain = piecework_content::Hasher::new();
         let mut candidates = Vec::new();
         for diff_id in diff_ids {
-            chain.update(diff_id);
+            chain.update(diff_id.as_bytes());
             candidates.push([
-                layers.join(hex::encode(chain.clone().finalize())),
+                layers.join(chain.clone().finish().hex()),
                 layers.join(extract_digest_hex(diff_id)?),
             ]);
         }
@@ -459,14 +504,14 @@ impl ContentStore {
                     // Otherwise, naming a private layer's diff ID would be enough to use it.
                     if pulled && verified.insert((layer.digest.clone(), diff_id.clone())) {
                         let scratch = self.create_temporary_directory()?;
-                        self.unpack_into(scratch.path(), &layer.digest, diff_id, &lower)?;
+                        self.unpack_into(guard, scratch.path(), &layer.digest, diff_id, &lower)?;
                     }
                     files
                 }
                 None => {
                     let staging = self.create_temporary_directory()?;
                     let depends_on_lower =
-                        self.unpack_into(staging.path(), &layer.digest, diff_id, &lower)?;
+                        self.unpack_into(guard, staging.path(), &layer.digest, diff_id, &lower)?;
                     let files = staging.path().join(LAYER_FILES);
                     let [by_chain, by_diff_id] = candidates;
                     staged.push((staging, if depends_on_lower { by_chain } else { by_diff_id }));
@@ -514,6 +559,7 @@ impl ContentStore {
     /// Returns whether the unpacked layer depends on `lower`.
     fn unpack_into(
         &self,
+        guard: &AddGuard,
         staging: &Path,
         digest: &str,
         diff_id: &str,
@@ -527,18 +573,26 @@ impl ContentStore {
         let path = self.blob_path(digest)?;
         let blob =
             File::open(&path).map_err(|e| Error::io(format!("open {}", path.display()), e))?;
-        let decompressed =
-            decompress(blob).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
         let meter = self.meter.as_deref();
-        let unpacked =
-            unpack(decompressed, &fs_directory, UnpackMode::Layer, lower, self.limits, meter)?;
-        if unpacked.digest != diff_id {
+        let extract = |tar: &mut dyn Read| {
+            unpack(tar, &fs_directory, UnpackMode::Layer, lower, self.limits, meter)
+        };
+        // The digest of an uncompressed layer is its diff ID, so it need not be hashed again.
+        let (unpacked, actual) = if digest == diff_id && guard.verified.lock().contains(digest) {
+            (extract(&mut buffer(blob))?, digest.to_owned())
+        } else {
+            let tar =
+                decompress(blob).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
+            let mut hasher = Hasher::new(None);
+            let unpacked = extract(&mut hasher.watch(tar))?;
+            (unpacked, hasher.finish())
+        };
+        if actual != diff_id {
             // A torn blob must not be found again by the next attempt.
             let _ = fs::remove_file(&path);
             return Err(Error::Invalid(format!(
-                "digest mismatch: the layer {digest} unpacks to {} but the image configuration \
-                 expects {diff_id}",
-                unpacked.digest
+                "digest mismatch: the layer {digest} unpacks to {actual} but the image \
+                 configuration expects {diff_id}"
             )));
         }
         if unpacked.skipped_devices > 0 {

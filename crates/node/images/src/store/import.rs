@@ -80,16 +80,16 @@ pub fn import<T>(
         ))),
         None => commit(guard, manifest, digest, names),
     };
-    let import_directory = |directory: &Path| {
+    let import_directory = |directory: &Path, is_spool: bool| {
         let root = ConfinedDir::open(directory)?;
-        Importer { content, guard: &guard, root, path, naming, commit: &checked }.run()
+        Importer { content, guard: &guard, root, is_spool, path, naming, commit: &checked }.run()
     };
-    let Some(archive) = archive else { return import_directory(path) };
+    let Some(archive) = archive else { return import_directory(path, false) };
     let spool = content.create_temporary_directory()?;
     // The archive holds whole images, often uncompressed, so allow at least its own size.
     let archive_limits = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
     archive.extract(spool.path(), archive_limits)?;
-    import_directory(spool.path())
+    import_directory(spool.path(), true)
 }
 
 fn is_internal_name(name: &str) -> bool {
@@ -108,6 +108,8 @@ struct Importer<'a, T> {
     content: &'a ContentStore,
     guard: &'a AddGuard,
     root: ConfinedDir,
+    /// Whether `root` is an extracted archive, whose files the store can take over.
+    is_spool: bool,
     /// The path that the user gave.
     path: &'a Path,
     naming: &'a Naming,
@@ -192,8 +194,11 @@ impl<T> Importer<'_, T> {
         for blob in [&image.descriptor, &manifest.config].into_iter().chain(&manifest.layers) {
             // A layout may omit the layers of a base image that the store already has.
             if !self.content.has_blob(&blob.digest, blob.size)? {
-                self.content
-                    .add_blob(&mut open_blob(&self.root, blob)?, Some((&blob.digest, blob.size)))?;
+                let expected = Some((&*blob.digest, blob.size));
+                match blob.decode_data() {
+                    Some(bytes) => self.content.add_blob(&mut bytes.as_slice(), expected)?,
+                    None => self.add_file(open_blob(&self.root, blob)?, expected)?,
+                };
             }
         }
         (self.commit)(self.guard, &image.descriptor.digest, &image.digest, names)
@@ -226,7 +231,7 @@ impl<T> Importer<'_, T> {
             for layer in &image.layers {
                 layers.push(describe(
                     MEDIA_LAYER_TAR,
-                    self.content.add_blob(&mut open_file(&self.root, layer)?, None)?,
+                    self.add_file(open_file(&self.root, layer)?, None)?,
                 ));
             }
             let manifest =
@@ -242,6 +247,20 @@ impl<T> Importer<'_, T> {
             )?);
         }
         Ok(images)
+    }
+
+    /// Stores a file of the layout, and returns its digest and size.
+    fn add_file(
+        &self,
+        mut file: File,
+        expected: Option<(&str, u64)>,
+    ) -> Result<(String, u64), Error> {
+        let (digest, size) = match self.is_spool {
+            true => self.content.adopt_blob(file, expected)?,
+            false => self.content.add_blob(&mut file, expected)?,
+        };
+        self.guard.verified.lock().insert(digest.clone());
+        Ok((digest, size))
     }
 
     fn check_count(&self, count: usize) -> Result<(), Error> {

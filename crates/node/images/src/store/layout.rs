@@ -4,11 +4,7 @@
 //! of indexes, signatures and SBOMs. As with `ctr images import`, the last entry of a name wins
 //! and unnamed entries beside named ones are ignored.
 
-use std::{
-    collections::BTreeSet,
-    io::{Cursor, Read},
-    path::Path,
-};
+use std::{collections::BTreeSet, io::Read, path::Path};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use oci_spec::image::ANNOTATION_REF_NAME;
@@ -172,18 +168,14 @@ pub fn blob_path(digest: &str) -> String {
     format!("blobs/{}", digest.replace(':', "/"))
 }
 
-/// Opens a blob, which may be embedded in its descriptor. The caller verifies its digest.
-pub fn open_blob(layout: &ConfinedDir, descriptor: &Descriptor) -> Result<Box<dyn Read>, Error> {
-    if let Some(bytes) = descriptor.decode_data() {
-        return Ok(Box::new(Cursor::new(bytes)));
-    }
-    let file = open_file(layout, &blob_path(&descriptor.digest)).or_else(|error| {
+/// Opens a blob that is not embedded in its descriptor. The caller verifies its digest.
+pub fn open_blob(layout: &ConfinedDir, descriptor: &Descriptor) -> Result<std::fs::File, Error> {
+    open_file(layout, &blob_path(&descriptor.digest)).or_else(|error| {
         // skopeo's `dir:` format keeps blobs at the top.
         let hex = descriptor.digest.trim_start_matches("sha256:");
         let suffix = if descriptor.is_manifest_or_index() { ".manifest.json" } else { "" };
         open_file(layout, &format!("{hex}{suffix}")).map_err(|_| error)
-    })?;
-    Ok(Box::new(file))
+    })
 }
 
 /// Opens a file that the layout or archive must have.
@@ -208,7 +200,10 @@ pub fn read_blob(
     descriptor: &Descriptor,
     limit: u64,
 ) -> Result<Vec<u8>, Error> {
-    let bytes = read_limited(open_blob(layout, descriptor)?, limit, &descriptor.digest)?;
+    let bytes = match descriptor.decode_data() {
+        Some(bytes) => read_limited(&bytes[..], limit, &descriptor.digest)?,
+        None => read_limited(open_blob(layout, descriptor)?, limit, &descriptor.digest)?,
+    };
     let actual = crate::oci::digest::compute(&bytes, Some(&descriptor.digest));
     if actual != descriptor.digest {
         return Err(Error::Invalid(format!(

@@ -2,7 +2,6 @@
 
 use std::{io::Write, path::Path};
 
-use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 /// One entry of a layer: path, type, content or link target, mode, extended attributes.
@@ -77,7 +76,7 @@ pub fn layer(entries: &[LayerEntry]) -> Vec<u8> {
 }
 
 pub fn digest(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+    piecework_content::Digest::of(bytes).to_string()
 }
 
 pub fn gzip(bytes: &[u8]) -> Vec<u8> {

@@ -414,3 +414,52 @@ async fn removing_a_short_name_does_not_uncover_an_older_import() {
     store.remove("app:1").await.unwrap();
     assert_eq!(read_version(&store, "app:1").await, None);
 }
+
+/// Imports a Docker archive whose manifest names the file `layer` once for each of `claimed`.
+async fn import_saved(root: &Path, layer: &[u8], claimed: &[Vec<u8>]) -> Result<ImageStore, Error> {
+    let source = root.join("saved");
+    std::fs::create_dir(&source).unwrap();
+    std::fs::write(source.join("layer"), layer).unwrap();
+    std::fs::write(source.join("config"), configuration(claimed)).unwrap();
+    let layers = vec!["layer"; claimed.len()];
+    let manifest = serde_json::json!([{"Config": "config", "RepoTags": ["a:1"], "Layers": layers}]);
+    std::fs::write(source.join("manifest.json"), manifest.to_string()).unwrap();
+    pack(&source, &root.join("saved.tar"), false);
+    let store = ImageStore::open(&root.join("store")).unwrap();
+    store.import(&root.join("saved.tar"), None).await.map(|_| store)
+}
+
+#[tokio::test]
+async fn a_layer_that_an_archive_names_twice_leaves_one_blob() {
+    let root = tempfile::tempdir().unwrap();
+    let tar = layer(&[file("x", "1")]);
+    let store = import_saved(root.path(), &tar, &[tar.clone(), tar.clone()]).await.unwrap();
+    let blob = store.content.blob_path(&digest(&tar)).unwrap();
+    assert_eq!(std::fs::read(blob).unwrap(), tar);
+    assert_eq!(count_entries(&store.root.join("tmp")), 0);
+}
+
+#[tokio::test]
+async fn a_saved_layer_must_have_its_diff_id() {
+    let [tar, other] = ["1", "2"].map(|text| layer(&[file("x", text)]));
+    for (stored, claimed, problem) in
+        [(tar.clone(), other, "digest mismatch"), (gzip(&tar), gzip(&tar), "is corrupt")]
+    {
+        let root = tempfile::tempdir().unwrap();
+        let error = import_saved(root.path(), &stored, &[claimed]).await.err().unwrap();
+        assert!(error.to_string().contains(problem), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_layer_that_was_damaged_in_the_store_is_not_trusted() {
+    let root = tempfile::tempdir().unwrap();
+    let [tar, damaged] = ["1", "2"].map(|text| layer(&[file("x", text)]));
+    let source = root.path().join("layout");
+    write_layout(&source, Some("a:1"), std::slice::from_ref(&tar), Compression::Plain);
+    let store = ImageStore::open(&root.path().join("store")).unwrap();
+    std::fs::write(store.content.blob_path(&digest(&tar)).unwrap(), damaged).unwrap();
+    let error = store.import(&source, None).await.unwrap_err().to_string();
+    assert!(error.contains("digest mismatch"), "{error}");
+    store.import(&source, None).await.unwrap();
+}

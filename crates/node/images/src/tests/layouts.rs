@@ -199,12 +199,11 @@ async fn a_base_name_completes_tags_and_names_unnamed_images() {
 #[tokio::test]
 async fn unusual_manifests_are_imported() {
     use base64::Engine;
-    use sha2::Digest;
 
     let layout = TestLayout::new();
     let layers =
         ["sha512", "embedded", "pzstd", "null"].map(|version| layer(&[file("version", version)]));
-    let sha512 = hex::encode(sha2::Sha512::digest(&layers[0]));
+    let sha512 = hex::encode(ring::digest::digest(&ring::digest::SHA512, &layers[0]));
     layout.write(&format!("blobs/sha512/{sha512}"), &layers[0]);
     let skippable_frame = vec![0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0];
     let descriptors = [

@@ -406,12 +406,11 @@ fn header_limit_applies_to_names_but_not_content() {
 
 #[test]
 fn accepts_archives_that_go_accepts() {
-    let unpack_and_read = |bytes: &[u8]| {
+    let unpack_and_read = |mut bytes: &[u8]| {
         let target = tempfile::tempdir().unwrap();
-        let result =
-            unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default(), None)
-                .ok()?;
-        assert_eq!(result.digest, digest(bytes));
+        unpack(&mut bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default(), None)
+            .ok()?;
+        assert!(bytes.is_empty(), "a diff ID covers the whole stream");
         std::fs::read_to_string(target.path().join("a/b")).ok()
     };
     let mut blank = tar::Header::new_gnu();
@@ -495,19 +494,10 @@ fn pax_archives_of_gnu_tar_keep_holes_acls_and_newlines() {
             .unwrap()
             .stdout;
         let target = tempfile::tempdir().unwrap();
-        assert_eq!(
-            unpack(
-                &archive[..],
-                target.path(),
-                UnpackMode::Layer,
-                &[],
-                UnpackLimits::default(),
-                None
-            )
-            .unwrap()
-            .digest,
-            digest(&archive)
-        );
+        let mut rest = &archive[..];
+        unpack(&mut rest, target.path(), UnpackMode::Layer, &[], UnpackLimits::default(), None)
+            .unwrap();
+        assert!(rest.is_empty());
         let path = target.path().join(&name);
         assert_eq!(&std::fs::read(&path).unwrap()[1 << 20..], b"hello", "{version}");
         for (attribute, expected) in attributes {

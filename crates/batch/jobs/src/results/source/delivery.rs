@@ -13,8 +13,8 @@ use piecework_batch_api::{
 use piecework_client::untyped::{
     Failure, limit_silence, limits::RECONNECT_DELAY, watcher::OUTAGE_NOTICE_ATTEMPTS,
 };
+use piecework_content::Hasher;
 use piecework_logs::Checksum;
-use sha2::{Digest, Sha256};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, sleep_until, timeout},
@@ -72,7 +72,7 @@ struct Delivery {
     has_gap: bool,
     checksum: Checksum,
     /// Used only if a launcher reports the SHA-256 of the log.
-    sha256: Sha256,
+    sha256: Hasher,
 }
 
 /// Returns the output of an attempt. Nothing is requested until it is polled.
@@ -106,7 +106,7 @@ pub(super) fn start(
         failures: 0,
         has_gap: false,
         checksum: Checksum::default(),
-        sha256: Sha256::default(),
+        sha256: Hasher::new(),
     });
     stream::unfold(delivery, |mut delivery| async move {
         loop {
@@ -309,7 +309,7 @@ impl Delivery {
     fn compare_with_checksum(&self) -> Option<bool> {
         let attempt = self.request.options.is_exact().then_some(&self.request.entry.attempt)?;
         if let Some(LogChecksum { bytes, sha256 }) = &attempt.log_checksum {
-            let actual = hex::encode(self.sha256.clone().finalize());
+            let actual = self.sha256.clone().finish().hex();
             return Some(*bytes == self.checksum.count_bytes() && *sha256 == actual);
         }
         Some(*attempt.checksum.as_ref()? == self.checksum.to_string())

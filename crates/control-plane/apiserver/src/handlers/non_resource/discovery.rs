@@ -18,8 +18,8 @@ use piecework_api::{
     status::Status,
 };
 use piecework_batch_api::kinds::JOB_RECORD;
+use piecework_content::Digest;
 use piecework_json::{Map, Value, json};
-use sha2::{Digest, Sha256};
 
 use super::openapi::OpenApiCache;
 use crate::{
@@ -89,7 +89,7 @@ struct DocumentVariants {
 
 impl Document {
     pub(crate) fn new(content_type: &'static str, body: Vec<u8>) -> Self {
-        let digest = hex::encode_upper(&Sha256::digest(&body)[..]);
+        let digest = hex::encode_upper(Digest::of(&body).as_bytes());
         let etag = HeaderValue::from_str(&format!("\"{digest}\""))
             .unwrap_or(HeaderValue::from_static("\"0\""));
         Document { content_type, body: Bytes::from(body), etag }
@@ -341,8 +341,8 @@ fn add_aliases(kind: &Kind, resource: &mut Value) {
 fn hash_storage_version(kind: &Kind) -> String {
     use base64::Engine;
     let version = kind.custom_definition().map_or(&*kind.version, |crd| &crd.storage_version);
-    let digest = Sha256::digest(format!("{}/{version}/{}", kind.group, kind.kind));
-    base64::engine::general_purpose::STANDARD.encode(&digest[..8])
+    let digest = Digest::of(format!("{}/{version}/{}", kind.group, kind.kind).as_bytes());
+    base64::engine::general_purpose::STANDARD.encode(&digest.as_bytes()[..8])
 }
 
 fn build_aggregated_group(kinds: &KindSet, group: &str) -> Value {
