@@ -88,14 +88,11 @@ impl SupervisedContainer {
         mut attach_server: AttachServer,
     ) -> Self {
         attach_server.connect(streams.input, streams.terminal, spec);
-        let output = |(reader, kind)| OutputStream {
-            reader,
-            records: LogStream::new(if kind == FrameKind::Stderr {
-                Stream::Stderr
-            } else {
-                Stream::Stdout
-            }),
-            kind,
+        // No log collector reads the files of a temporary server.
+        let packs_lines = owner.is_some();
+        let output = |(reader, kind)| {
+            let stream = if kind == FrameKind::Stderr { Stream::Stderr } else { Stream::Stdout };
+            OutputStream { reader, records: LogStream::new(stream, packs_lines), kind }
         };
         SupervisedContainer {
             child,

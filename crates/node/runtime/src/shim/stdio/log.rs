@@ -1,7 +1,8 @@
 //! Writes container output in the CRI log format, `TIME STREAM F|P LINE`.
 //!
 //! Each line becomes one record, with its bytes unchanged. Long and unterminated lines produce
-//! partial (`P`) records. A command gets multiline records instead. A record never spans two files.
+//! partial (`P`) records. Commands and the containers of a temporary server get multiline records
+//! instead. A record never spans two files.
 
 use std::{
     fs::{File, OpenOptions},
@@ -139,12 +140,14 @@ impl LogFile {
 pub struct LogStream {
     stream: Stream,
     pending: Vec<u8>,
+    packs_lines: bool,
 }
 
 impl LogStream {
-    /// Creates a stream with no pending output.
-    pub fn new(stream: Stream) -> Self {
-        LogStream { stream, pending: Vec::new() }
+    /// Creates a stream with no pending output. Unless it `packs_lines`, [`Self::push`] writes
+    /// standard records, which log collectors can parse.
+    pub fn new(stream: Stream, packs_lines: bool) -> Self {
+        LogStream { stream, pending: Vec::new(), packs_lines }
     }
 
     /// Logs bytes read at `now` in multiline records, without waiting for the end of a line.
@@ -152,9 +155,17 @@ impl LogStream {
         log.encoder.encode(now, self.stream, bytes, &mut log.buffer);
     }
 
-    /// Splits bytes read at `now` into standard records, which log collectors can parse.
+    /// Logs the lines that bytes read at `now` complete.
     pub fn push(&mut self, log: &mut LogFile, now: Timestamp, mut bytes: &[u8]) {
         while let Some(first) = bytes.first() {
+            if self.packs_lines
+                && self.pending.is_empty()
+                && let Some(end) = bytes.iter().take(MAX_CONTENT_BYTES).rposition(|b| *b == b'\n')
+            {
+                self.push_chunk(log, now, &bytes[..=end]);
+                bytes = &bytes[end + 1..];
+                continue;
+            }
             // Wait for the next byte before splitting, so that a line of exactly the limit stays
             // whole.
             if self.pending.len() == MAX_CONTENT_BYTES && *first != b'\n' {
@@ -198,7 +209,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
         let mut log = LogFile::open(&path, None).unwrap();
-        let mut stream = LogStream::new(Stream::Stdout);
+        let mut stream = LogStream::new(Stream::Stdout, false);
         let now = Timestamp::UNIX_EPOCH;
         for chunk in chunks {
             stream.push(&mut log, now, chunk);
@@ -219,7 +230,7 @@ mod tests {
     fn rotates_and_deletes_oldest_files() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
-        let mut stream = LogStream::new(Stream::Stdout);
+        let mut stream = LogStream::new(Stream::Stdout, false);
         let mut log = LogFile::open_with(&path, 200, 300).unwrap();
         let line = |number: usize| format!("line {number:03}\n");
         for number in 0..60 {
@@ -296,6 +307,32 @@ mod tests {
         assert_eq!(write(&mut log), (false, true));
         log.file = writable;
         (0..5).for_each(|_| assert_eq!(write(&mut log), (true, true)));
+    }
+
+    #[test]
+    fn packed_lines_read_like_standard_ones() {
+        use piecework_logs::{TextDecoder, TextOptions};
+        let long = "x".repeat(2 * MAX_CONTENT_BYTES + 5);
+        let text = format!("{}a\x1eb\n\n{long}\n{}no end", "1\n".repeat(50_000), "22\n".repeat(9));
+        let write = |packs_lines| {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("0.log");
+            let mut log = LogFile::open(&path, None).unwrap();
+            let mut stdout = LogStream::new(Stream::Stdout, packs_lines);
+            let mut stderr = LogStream::new(Stream::Stderr, packs_lines);
+            for chunk in text.as_bytes().chunks(30_001) {
+                stdout.push(&mut log, Timestamp::UNIX_EPOCH, chunk);
+                stderr.push(&mut log, Timestamp::UNIX_EPOCH, b"error\nand ");
+            }
+            stdout.finish(&mut log, Timestamp::UNIX_EPOCH);
+            log.flush().unwrap();
+            let records = fs::read(path).unwrap();
+            let mut decoder = TextDecoder::new(TextOptions::default());
+            ([decoder.decode(&records), decoder.flush()].concat(), records.len())
+        };
+        let [(standard, _), (packed, bytes)] = [false, true].map(write);
+        assert!(packed == standard && packed.len() > text.len());
+        assert!(bytes < text.len() * 11 / 10, "{bytes}");
     }
 
     #[test]
