@@ -164,6 +164,31 @@ fn a_service_that_a_job_has_crashed_fails_the_run_even_if_it_recovers() {
 }
 
 #[host_test(Root)]
+fn only_a_service_that_keeps_something_gets_time_to_stop() {
+    let project = Project::new();
+    let shared = project.0.path().display();
+    let script = |name: &str, end: &str| {
+        format!("trap 'sleep 2; {end}; exit' TERM; echo {name} up; httpd -p 8080; sleep 99 & wait")
+    };
+    let job = annotated_job("work", "", "true");
+    let cache = service("StatefulSet", "cache", &script("cache", "echo cache stopped"));
+    check(&project.run_from_stdin(&[cache, job.clone()]), 0, &["cache deleted"]);
+    let logs = project.command(&["logs", "cache-0"]).output().unwrap();
+    let logs = check(&logs, 0, &[]);
+    assert!(logs.contains("cache up") && !logs.contains("cache stopped"), "{logs}");
+
+    let volume = format!("volumes: [{{name: v, hostPath: {{path: {shared}}}}}]\n      containers:");
+    let database = service("StatefulSet", "db", &script("db", "touch /v/flushed"))
+        .replace("containers:", &volume)
+        .replace(
+            "readinessProbe:",
+            "volumeMounts: [{name: v, mountPath: /v}]\n        readinessProbe:",
+        );
+    check(&project.run_from_stdin(&[database, job]), 0, &["db deleted"]);
+    assert!(project.0.path().join("flushed").exists());
+}
+
+#[host_test(Root)]
 fn a_failed_hook_ends_the_job_that_waits_for_it() {
     let output = Project::new().run_from_stdin(&[
         annotated_job("work", "", "sleep 1000"),

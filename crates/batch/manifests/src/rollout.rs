@@ -70,6 +70,7 @@ impl Rollout {
     ) -> Result<Vec<Stage>, Failure> {
         let request = submission.request;
         self.services.timeout = manifests.timeout;
+        self.services.is_temporary = request.is_ephemeral_server;
         let paths = manifests.companion_files.find_paths(manifests.objects());
         let companions = Vec::from_iter(manifests.objects().filter(|it| is_companion(it)).cloned());
         let documents = &mut manifests.documents;

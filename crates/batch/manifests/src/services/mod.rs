@@ -27,6 +27,7 @@ use crate::{
         AWAITED_SERVICE_RESTARTS, SERVICE_CRASH_TIME, SERVICE_FINAL_DELAY, SERVICE_FINAL_TIMEOUT,
         SERVICE_INIT_TIMEOUT, SERVICE_MONITOR_INTERVAL, SERVICE_POLL_INTERVAL,
         SERVICE_READY_TIMEOUT, SERVICE_SETTLE_DELAY, SERVICE_START_TIMEOUT,
+        TEMPORARY_SERVICE_DELAY,
     },
 };
 
@@ -66,6 +67,8 @@ struct ServiceWorkload {
     applied: Value,
     /// `false` if it existed before the run.
     is_created: bool,
+    /// See [`Services::is_temporary`].
+    is_temporary: bool,
     readiness: Readiness,
     /// Restarts before the current stage, whose cause an earlier Job may have removed.
     earlier_restarts: Option<Restarts>,
@@ -85,6 +88,8 @@ pub struct Services {
     definitions: Vec<String>,
     /// Replaces the default limit of the wait after the last Job.
     pub(crate) timeout: Option<Duration>,
+    /// Whether the server ends with the run.
+    pub(crate) is_temporary: bool,
 }
 
 impl Services {
@@ -94,6 +99,7 @@ impl Services {
             object,
             applied,
             is_created,
+            is_temporary: self.is_temporary,
             readiness: Readiness::Unknown,
             earlier_restarts: None,
             first_crash: None,
@@ -284,6 +290,7 @@ impl ServiceWorkload {
             }
             sleep(match next {
                 _ if !is_ready => SERVICE_POLL_INTERVAL,
+                _ if self.is_temporary => TEMPORARY_SERVICE_DELAY,
                 Next::Jobs(..) => SERVICE_SETTLE_DELAY,
                 Next::End(_) => SERVICE_FINAL_DELAY,
             })

@@ -1,15 +1,23 @@
 //! Deletes the services that a run has created, with a short grace period.
 
 use futures::future::join_all;
+use piecework_api::reserved::HOST_PROCESS_IMAGE;
 use piecework_client::untyped::{ApiClient, Failure, Reporter, object::SelectedObject};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::{
     ServiceWorkload, Services,
     state::{list_pods, pod_path},
 };
-use crate::limits::{SERVICE_GRACE_SECONDS, SERVICE_POLL_INTERVAL, SERVICE_REMOVAL_TIMEOUT};
+use crate::{
+    fields::items,
+    limits::{SERVICE_GRACE_SECONDS, SERVICE_POLL_INTERVAL, SERVICE_REMOVAL_TIMEOUT},
+};
+
+/// The volumes whose contents end with their Pod, or that it cannot change.
+const PASSING_VOLUMES: [&str; 6] =
+    ["configMap", "downwardAPI", "emptyDir", "image", "projected", "secret"];
 
 impl Services {
     /// Deletes the created webhook configurations and services, waits for their Pods to end, and
@@ -63,9 +71,15 @@ impl ServiceWorkload {
         let uid = &self.applied["metadata"]["uid"];
         let options = json!({"propagationPolicy": "Foreground", "preconditions": {"uid": uid}});
         client.delete(&path, &options).await?;
+        let mut has_waited = false;
         while client.get(&path).await?["metadata"]["uid"] == *uid {
+            let pods = list_pods(client, &self.applied).await?;
+            // The end of the server kills them, and records their logs.
+            if self.is_temporary && has_waited && !pods.iter().any(needs_time_to_stop) {
+                break;
+            }
             // A process that ignores SIGTERM would otherwise hold up the run for 30 seconds.
-            for pod in list_pods(client, &self.applied).await? {
+            for pod in pods {
                 let metadata = &pod["metadata"];
                 if metadata["deletionGracePeriodSeconds"].as_u64() > Some(SERVICE_GRACE_SECONDS) {
                     let options = json!({
@@ -77,7 +91,38 @@ impl ServiceWorkload {
                 }
             }
             sleep(SERVICE_POLL_INTERVAL).await;
+            has_waited = true;
         }
         Ok(())
+    }
+}
+
+/// Returns whether a Pod can write something that outlives it, or has a hook for its end.
+fn needs_time_to_stop(pod: &Value) -> bool {
+    let spec = &pod["spec"];
+    let mut containers = items(&spec["initContainers"]).chain(items(&spec["containers"]));
+    items(&spec["volumes"]).any(|volume| PASSING_VOLUMES.iter().all(|kind| volume[kind].is_null()))
+        || containers.any(|container| {
+            container["image"] == HOST_PROCESS_IMAGE
+                || container["lifecycle"]["preStop"].is_object()
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pod_that_can_keep_something_needs_time_to_stop() {
+        for (spec, expected) in [
+            (json!({"containers": [{"image": "redis"}]}), false),
+            (json!({"volumes": [{"emptyDir": {}}, {"projected": {}}]}), false),
+            (json!({"volumes": [{"emptyDir": {}}, {"persistentVolumeClaim": {}}]}), true),
+            (json!({"volumes": [{"hostPath": {}}]}), true),
+            (json!({"containers": [{"image": HOST_PROCESS_IMAGE}]}), true),
+            (json!({"initContainers": [{"lifecycle": {"preStop": {}}}]}), true),
+        ] {
+            assert_eq!(needs_time_to_stop(&json!({"spec": spec})), expected, "{spec}");
+        }
     }
 }
