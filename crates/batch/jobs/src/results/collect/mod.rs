@@ -13,7 +13,7 @@ use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -36,7 +36,11 @@ use piecework_snapshot::{Entry, Kind, Patterns, Snapshot};
 use tokio::{sync::OnceCell, task::spawn_blocking};
 
 pub(crate) use self::staging::enters_git;
-pub use self::{follow::FileFollower, partial::PartialDirectory, staging::have_same_bytes};
+pub use self::{
+    follow::FileFollower,
+    partial::PartialDirectory,
+    staging::{have_same_bytes, move_file},
+};
 use self::{
     report::{Placement, Report},
     staging::Staging,
@@ -106,6 +110,8 @@ pub struct Downloader {
     store: OnceCell<Arc<dyn BlobStore>>,
     /// The directories that were searched for abandoned downloads.
     cleaned: Mutex<BTreeSet<PathBuf>>,
+    /// Shared by the downloads that overlap.
+    partial: Arc<Mutex<Weak<PartialDirectory>>>,
     received_bytes: AtomicU64,
     report: Mutex<Report>,
 }
@@ -122,6 +128,7 @@ impl Downloader {
             umask: None,
             store: OnceCell::new(),
             cleaned: Mutex::default(),
+            partial: Arc::default(),
             received_bytes: AtomicU64::new(0),
             report: Mutex::default(),
         }
@@ -228,6 +235,7 @@ impl Downloader {
         let (needed, layout) = spawn_blocking(compare).await?;
         let staging = self.fetch(&*store, &needed, layout.prefix.clone()).await?;
         let placements = spawn_blocking(move || {
+            staging.seal(&needed)?;
             let entries = snapshot.entries().iter().filter(|entry| entry.kind != Kind::Directory);
             let mut placements = Vec::from_iter(entries.map(|entry| {
                 let placement = match needed.find(&entry.path) {
@@ -238,9 +246,10 @@ impl Downloader {
                 (layout.prefix.join(&entry.path), placement.unwrap_or_else(Placement::Unwritten))
             }));
             placements.extend(layout.create_empty_directories(&staging, snapshot.entries()));
-            placements
+            std::io::Result::Ok(placements)
         })
-        .await?;
+        .await?
+        .map_err(|error| self.describe_write_error(&error))?;
         self.report.lock().add_item(index, placements);
         Ok(())
     }
@@ -254,10 +263,16 @@ impl Downloader {
         let directory = self.directory.clone();
         let bytes = snapshot.size();
         let umask = self.umask;
+        let shared = self.partial.clone();
+        let create = move || {
+            let mut shared = shared.lock();
+            let create = || PartialDirectory::create(&directory).map(Arc::new);
+            let partial = shared.upgrade().map_or_else(create, Ok)?;
+            *shared = Arc::downgrade(&partial);
+            Staging::create(partial, &directory, &prefix, bytes, umask)
+        };
         let staging =
-            spawn_blocking(move || Staging::create(&directory, &prefix, bytes, umask)).await?;
-        let staging = staging
-            .map_err(|error| format!("cannot write to {}: {error}", self.directory.display()))?;
+            spawn_blocking(create).await?.map_err(|error| self.describe_write_error(&error))?;
         let counted = AtomicU64::new(0);
         let progress = |done: u64, _: u64| {
             self.received_bytes
@@ -267,6 +282,10 @@ impl Downloader {
         Ok(staging)
     }
 
+    fn describe_write_error(&self, error: &std::io::Error) -> String {
+        format!("cannot write to {}: {error}", self.directory.display())
+    }
+
     /// Removes abandoned downloads. A subdirectory can have some if it is on another filesystem.
     async fn remove_abandoned(&self, snapshot: &Snapshot) -> Result<(), BoxError> {
         let mut paths = vec![self.directory.clone()];
@@ -274,6 +293,9 @@ impl Downloader {
             paths.push(self.directory.join(&entry.path));
         }
         paths.retain(|path| self.cleaned.lock().insert(path.clone()));
+        if paths.is_empty() {
+            return Ok(());
+        }
         let remove = move || paths.iter().for_each(|path| PartialDirectory::remove_abandoned(path));
         Ok(spawn_blocking(remove).await?)
     }

@@ -6,7 +6,7 @@ use std::{
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use tempfile::TempDir;
@@ -15,11 +15,13 @@ use super::staging::ignore_contents;
 
 const PREFIX: &str = ".partial-";
 const LOCK_FILE: &str = "piecework.lock";
+/// More files are synced with their whole filesystem, which also waits for other programs' writes.
+const MAX_SINGLE_SYNCS: usize = 64;
 
 /// A private directory that is kept out of commits and uploads. Dropping it removes it.
 pub struct PartialDirectory {
     /// Closed first, because NFS cannot remove a directory with an open file.
-    _lock: File,
+    lock: File,
     directory: TempDir,
 }
 
@@ -37,12 +39,27 @@ impl PartialDirectory {
             fs::rename(unlocked, directory.path().join(LOCK_FILE))?;
         }
         ignore_contents(directory.path())?;
-        Ok(Self { _lock: lock, directory })
+        Ok(Self { lock, directory })
     }
 
     /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// Creates a directory in it with the default mode.
+    pub fn create_child(&self) -> io::Result<TempDir> {
+        tempfile::Builder::new().permissions(Permissions::from_mode(0o777)).tempdir_in(self.path())
+    }
+
+    /// Makes the contents of `files` in it durable.
+    pub fn sync(&self, files: &[PathBuf]) -> io::Result<()> {
+        // Not every network filesystem passes `syncfs` on to its server.
+        if files.len() > MAX_SINGLE_SYNCS && !piecework_fs::is_network_file(&self.lock) {
+            // It reports the failed writes since this descriptor was opened.
+            return Ok(rustix::fs::syncfs(&self.lock)?);
+        }
+        files.iter().try_for_each(|path| File::open(path)?.sync_data())
     }
 
     /// Removes those that this user's killed downloads have left in `parent`, as far as possible.

@@ -12,15 +12,16 @@ use std::{
         unix::fs::{PermissionsExt, symlink},
     },
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use piecework_explain::text::format_bytes;
-use piecework_snapshot::{Entry, Kind};
+use piecework_snapshot::{Entry, Kind, Snapshot};
 use rustix::{
     fs::{CWD, Mode, OFlags, RenameFlags, mkdirat, openat, renameat_with, statvfs},
     io::Errno,
 };
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempDir};
 
 use super::PartialDirectory;
 
@@ -29,17 +30,18 @@ pub(super) struct Staging {
     /// Where the snapshot is to be restored.
     pub files: PathBuf,
     /// Corresponds to the destination, and contains `files`.
-    root: PathBuf,
+    root: TempDir,
     destination: OwnedFd,
     /// The permission bits that the umask leaves.
     allowed_mode: u32,
-    _directory: PartialDirectory,
+    partial: Arc<PartialDirectory>,
 }
 
 impl Staging {
-    /// Fails if `destination` is not writable or has no room for `bytes`. `umask` replaces
+    /// Fails if `destination`, which contains `partial`, has no room for `bytes`. `umask` replaces
     /// that of the process. The snapshot belongs in the relative directory `prefix`.
     pub fn create(
+        partial: Arc<PartialDirectory>,
         destination: &Path,
         prefix: &Path,
         bytes: u64,
@@ -51,9 +53,8 @@ impl Staging {
         }) {
             return Err(io::Error::other(format!("no room for {}", format_bytes(bytes))));
         }
-        let directory = PartialDirectory::create(destination)?;
-        let root = directory.path().join("incomplete");
-        let files = PathBuf::from_iter(root.iter().chain(prefix));
+        let root = partial.create_child()?;
+        let files = PathBuf::from_iter(root.path().iter().chain(prefix));
         fs::create_dir_all(&files)?;
         let default_mode = files.metadata()?.permissions().mode();
         Ok(Self {
@@ -61,12 +62,26 @@ impl Staging {
             destination: File::open(destination)?.into(),
             files,
             root,
-            _directory: directory,
+            partial,
         })
     }
 
-    /// Moves a file or link to the relative `path`, unless an equal one is there. Returns `false`
-    /// if something else has that path, or if a parent is not a real directory.
+    /// Applies the umask to the restored files, and syncs them. An empty file is always whole.
+    pub fn seal(&self, snapshot: &Snapshot) -> io::Result<()> {
+        let mut written = Vec::new();
+        for entry in snapshot.entries().iter().filter(|entry| entry.content().is_some()) {
+            let path = self.files.join(&entry.path);
+            let mode = (entry.mode & self.allowed_mode) | 0o400;
+            if mode != entry.mode {
+                fs::set_permissions(&path, Permissions::from_mode(mode))?;
+            }
+            written.extend((entry.size() > 0).then_some(path));
+        }
+        self.partial.sync(&written)
+    }
+
+    /// Moves a sealed file or link to the relative `path`, unless an equal one is there. Returns
+    /// `false` if something else has that path, or if a parent is not a real directory.
     pub fn move_to(&self, entry: &Entry, path: &Path) -> io::Result<bool> {
         let parent = match self.create_directories(path.parent().unwrap_or(path)) {
             Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(false),
@@ -76,11 +91,7 @@ impl Staging {
         let source = self.files.join(&entry.path);
         let created = match &entry.kind {
             Kind::Link(link) => symlink(link, &target),
-            _ => {
-                let mode = (entry.mode & self.allowed_mode) | 0o400;
-                fs::set_permissions(&source, Permissions::from_mode(mode))?;
-                move_file(&source, &target)
-            }
+            _ => move_file(&source, &target),
         };
         match (created, &entry.kind) {
             (Ok(()), _) => Ok(true),
@@ -106,7 +117,7 @@ impl Staging {
     pub fn create_directories(&self, path: &Path) -> io::Result<OwnedFd> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut directory = self.destination.try_clone()?;
-        let mut staged = self.root.clone();
+        let mut staged = self.root.path().to_owned();
         for name in path {
             staged.push(name);
             let original = staged.symlink_metadata().ok().filter(fs::Metadata::is_dir);
@@ -142,16 +153,12 @@ pub(super) fn ignore_contents(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Fails with [`ErrorKind::AlreadyExists`] instead of replacing `target`.
-fn move_file(source: &Path, target: &Path) -> io::Result<()> {
-    // The rename checks this too. Checking first avoids a needless sync.
-    if target.symlink_metadata().is_ok() {
-        return Err(ErrorKind::AlreadyExists.into());
-    }
-    File::open(source)?.sync_data()?;
+/// Moves a synced file. Fails with [`ErrorKind::AlreadyExists`] instead of replacing `target`.
+pub fn move_file(source: &Path, target: &Path) -> io::Result<()> {
     match renameat_with(CWD, source, CWD, target, RenameFlags::NOREPLACE) {
         // NFS does not support the flag.
         Err(Errno::INVAL) => fs::hard_link(source, target),
+        Err(Errno::XDEV) if target.symlink_metadata().is_ok() => Err(Errno::EXIST.into()),
         Err(Errno::XDEV) => {
             let directory = PartialDirectory::create(target.parent().unwrap_or(target))?;
             let mut copy = NamedTempFile::new_in(directory.path())?;

@@ -110,3 +110,12 @@ async fn directories_keep_their_modes_even_if_empty() {
     let found = run_script(home.path(), "find * -type d -printf '%p %m,'");
     assert_eq!(found, "out 700,out/empty 700,");
 }
+
+#[tokio::test]
+async fn many_files_arrive_whole_and_readable() {
+    let home = tempfile::tempdir().unwrap();
+    let script = "mkdir out; cd out; for n in $(seq 99); do echo $n > $n; done; : > empty";
+    assert_eq!(download(home.path(), script).await, "");
+    let check = "ls -A; cat out/* | sort -n | tail -n 1; ls out | wc -l";
+    assert_eq!(run_script(home.path(), check), "out\n99\n100\n");
+}
