@@ -24,7 +24,7 @@ use piecework_jobs::{
 use piecework_logs::Stream;
 
 pub use self::table::TableFormat;
-use self::{directory::ItemFiles, printer::Printer, table::ResultTable};
+use self::{printer::Printer, table::ResultTable};
 use crate::{
     Context,
     options::Scope,
@@ -76,19 +76,19 @@ pub async fn results(
     let terminal = &context.terminal;
     let sweep = Sweep::open(&context.client, &named.select_run(&context.client).await?).await?;
     let mut reader = ResultReader::from_sweep(sweep, Patience::Brief).await?;
-    let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
-    let partial = partial.transpose()?;
+    let writer = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
+    let mut writer = writer.transpose()?;
     let has_files = stores_files(&reader.job);
     let mut downloader = (options.dir.clone().filter(|_| has_files))
         .map(|directory| Downloader::new(&context.client, &reader.job, directory))
         .map(|downloader| downloader.reserve_outputs(reader.indexes.clone()));
-    if let Some((root, partial)) = options.dir.as_ref().zip(partial.as_ref()) {
+    if let Some(writer) = &writer {
         let paths = match &mut downloader {
             Some(downloader) => downloader.plan_layout().await?,
             None => Vec::new(),
         };
         let is_whole = !downloader.as_ref().is_some_and(Downloader::lacks_files);
-        directory::record_files(root, partial, &paths, is_whole)?;
+        directory::record_files(&writer.root, &writer.partial, &paths, is_whole)?;
     }
     let spinner = (downloader.is_some() && terminal.interactive).then(progress_bar::create);
     let format = options.output.or(options.sort.as_ref().map(|_| TableFormat::Table));
@@ -106,8 +106,8 @@ pub async fn results(
             first_stray.get_or_insert_with(|| format!("item {}: {warning}", item.index));
             items_with_strays += 1;
         }
-        let mut files = match options.dir.as_ref().zip(partial.as_ref()) {
-            Some((path, partial)) => ItemFiles::create(path, partial, &item)?,
+        let mut files = match &writer {
+            Some(writer) => writer.create_files(&item)?,
             None => None,
         };
         let write = |stream: Stream, bytes: &[u8]| -> Result<(), Failure> {
@@ -122,8 +122,8 @@ pub async fn results(
             Ok(())
         };
         let is_whole = reader.copy_output(&item, write).await?;
-        if let Some(files) = files.filter(|_| is_whole) {
-            files.commit()?;
+        if let Some((writer, files)) = writer.as_mut().zip(files).filter(|_| is_whole) {
+            writer.commit(files)?;
         }
         if let Some(downloader) = &downloader {
             let show = |text: String| spinner.iter().for_each(|bar| bar.set_message(text.clone()));
@@ -135,6 +135,7 @@ pub async fn results(
         }
     }
     printer.flush()?;
+    writer.iter_mut().try_for_each(directory::ResultWriter::finish)?;
     let verdict = Box::pin(judge(&reader.sweep)).await;
     reader.release().await;
     spinner.iter().for_each(|bar| bar.finish_and_clear());
