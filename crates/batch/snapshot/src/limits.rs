@@ -16,5 +16,7 @@ pub const MAX_PATTERN_BYTES: usize = 256;
 pub(crate) const BLOB_BYTES: u64 = 4 << 20;
 /// The largest file that shares a blob with others.
 pub(crate) const MAX_PACKED_BYTES: u64 = 1 << 20;
+/// Up to this size, sending collected files costs less than asking whether the store has them.
+pub(crate) const MAX_UNASKED_BYTES: u64 = 64 << 10;
 /// How many blobs are transferred, and held in memory, at once.
 pub(crate) const CONCURRENT_BLOBS: usize = 6;

@@ -20,7 +20,9 @@ use crate::{
     cache::{Cache, wait_until_cacheable},
     error::run_blocking,
     format::{Extent, encode},
-    limits::{BLOB_BYTES, CONCURRENT_BLOBS, MAX_PACKED_BYTES, MAX_SNAPSHOT_BYTES},
+    limits::{
+        BLOB_BYTES, CONCURRENT_BLOBS, MAX_PACKED_BYTES, MAX_SNAPSHOT_BYTES, MAX_UNASKED_BYTES,
+    },
     selection::open_beneath,
 };
 
@@ -91,6 +93,7 @@ pub async fn store_bundle(bundle: Arc<Bundle>, store: &dyn BlobStore) -> Result<
     let bundle = run_blocking(move || bundle.check_holes().map(|()| bundle)).await?;
     let entries = bundle.entries().to_vec();
     let mut plan = Plan::assign_packs(Source::Bundle(bundle), entries);
+    plan.asks_first = plan.total > MAX_UNASKED_BYTES;
     if plan.packs.len() > 1 {
         // Storing only a part would use up the room for nothing.
         let limits = store.limits().await?;
@@ -129,6 +132,8 @@ struct Plan {
     total: u64,
     /// The length of each blob that [`Self::send`] has made.
     sizes: BTreeMap<Digest, u64>,
+    /// Whether to leave out the blobs that the store has.
+    asks_first: bool,
 }
 
 impl Plan {
@@ -168,7 +173,14 @@ impl Plan {
             packs.push(shared);
         }
         let total = packs.iter().map(|pack| pack.size).sum();
-        Self { source: Arc::new(source), entries, packs, total, sizes: BTreeMap::new() }
+        Self {
+            source: Arc::new(source),
+            entries,
+            packs,
+            total,
+            sizes: BTreeMap::new(),
+            asks_first: true,
+        }
     }
 
     async fn check_room(&self, store: &dyn BlobStore, limits: Limits) -> Result<()> {
@@ -201,8 +213,9 @@ impl Plan {
 
     async fn send(&mut self, store: &dyn BlobStore, progress: Progress<'_>) -> Result<Stored> {
         let source = self.source.clone();
+        let asks_first = self.asks_first;
         let mut transfers = stream::iter(std::mem::take(&mut self.packs))
-            .map(move |pack| send_pack(store, source.clone(), pack))
+            .map(move |pack| send_pack(store, source.clone(), pack, asks_first))
             .buffered(CONCURRENT_BLOBS)
             .boxed();
         let mut done = 0;
@@ -220,12 +233,12 @@ impl Plan {
         }
         let (blobs, bytes) = encode(&self.entries)?;
         // Nothing refers to the first blobs yet, and a slow transfer can outlast their protection.
-        if let Some(lost) = store.find_missing(&blobs).await?.pop() {
+        if asks_first && let Some(lost) = store.find_missing(&blobs).await?.pop() {
             let message = format!("{lost} was removed during the upload; try again");
             return Err(piecework_content::Error::Unavailable(message).into());
         }
         let root = Digest::of(&bytes);
-        put_if_missing(store, root, bytes).await?;
+        send_blob(store, root, bytes, asks_first).await?;
         Ok(Stored { root, sent_bytes })
     }
 }
@@ -234,15 +247,21 @@ async fn send_pack(
     store: &dyn BlobStore,
     source: Arc<Source>,
     pack: Pack,
+    asks_first: bool,
 ) -> Result<(Pack, Digest, u64)> {
     let (digest, bytes) = read_pack(source, pack.clone()).await?;
-    let sent = put_if_missing(store, digest, bytes).await?;
+    let sent = send_blob(store, digest, bytes, asks_first).await?;
     Ok((pack, digest, sent))
 }
 
 /// Returns the number of bytes sent.
-async fn put_if_missing(store: &dyn BlobStore, digest: Digest, bytes: Bytes) -> Result<u64> {
-    if store.find_missing(&[digest]).await?.is_empty() {
+async fn send_blob(
+    store: &dyn BlobStore,
+    digest: Digest,
+    bytes: Bytes,
+    asks_first: bool,
+) -> Result<u64> {
+    if asks_first && store.find_missing(&[digest]).await?.is_empty() {
         return Ok(0);
     }
     let size = bytes.len() as u64;

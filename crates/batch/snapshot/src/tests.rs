@@ -282,3 +282,20 @@ async fn refuses_huge_holes_without_reading_them() {
     let stored = store_bundle(Arc::new(Bundle::open(file).unwrap()), &Bucket::in_memory()).await;
     assert!(matches!(stored, Err(Error::TooSparse)));
 }
+
+#[tokio::test]
+async fn only_a_small_bundle_is_sent_again() {
+    for (size, sent_again) in [(100, 100), (100_000, 0)] {
+        let root = tempdir().unwrap();
+        fs::write(root.path().join("a"), vec![1; size]).unwrap();
+        let file = tempfile::tempfile().unwrap();
+        Selection::all(root.path()).unwrap().write_bundle(&file).unwrap();
+        let bundle = Arc::new(Bundle::open(file).unwrap());
+        let bucket = Bucket::in_memory();
+        store_bundle(bundle.clone(), &bucket).await.unwrap();
+        let stored = store_bundle(bundle, &bucket).await.unwrap();
+        assert_eq!(stored.sent_bytes, sent_again);
+        let copy = restore_all(&bucket, stored).await;
+        assert_eq!(fs::read(copy.path().join("a")).unwrap(), vec![1; size]);
+    }
+}
