@@ -1,5 +1,6 @@
 //! Tests the commands on custom kinds, and on Jobs that operators hold.
 
+use piecework_client::untyped::{ApiClient, Silent, discovery::Resources};
 use serde_json::{Value, json};
 
 use super::TestServer;
@@ -114,4 +115,21 @@ async fn a_job_waits_for_the_workload_of_its_outermost_owner() {
     expect(&server, "why pi", true, "until JobSet/x resumes").await;
     apply_workload(&server, &outer, "insufficient quota").await;
     expect(&server, "why pi", true, "insufficient quota").await;
+}
+
+#[tokio::test]
+async fn a_server_without_aggregated_discovery_gives_the_same_resources() {
+    let server = TestServer::new().await;
+    apply_custom(&server, "example.com", "Widget", json!({})).await;
+    let client = server.client.clone();
+    let forward_as_plain_json = move |uri: http::Uri| {
+        let client = client.clone();
+        async move { client.get(uri.path()).await.unwrap().to_string() }
+    };
+    let router = axum::Router::new().fallback(forward_as_plain_json);
+    let older = ApiClient::new(kube::Client::new(router, "default"), Silent);
+    let resources = Resources::discover(&server.client).await.unwrap();
+    assert!(resources.find("widgets").unwrap().namespaced);
+    assert!(!resources.find("no").unwrap().namespaced);
+    assert_eq!(resources.0, Resources::discover(&older).await.unwrap().0);
 }

@@ -12,7 +12,7 @@ use std::{ops::Deref, sync::Arc};
 
 use async_trait::async_trait;
 use futures::{TryStreamExt, stream::BoxStream};
-use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::APIGroupList};
+use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::{
     history::{Attempt, AttemptEntry, FailureGroup, GROUP, JobRecord, Page},
     items::{ItemChanges, ItemIndexes, ItemRow, ItemSummary},
@@ -186,8 +186,7 @@ impl HistoryClient {
 
     /// Returns `None` unless this is a piecework server with a history.
     pub async fn discover_on_server(client: &ApiClient) -> Result<Option<Self>, Failure> {
-        let list: APIGroupList = client.get_typed("/apis").await?;
-        Ok(list.groups.iter().any(|group| group.name == GROUP).then(|| Self::on_server(client)))
+        Ok(client.has_group(GROUP).await?.then(|| Self::on_server(client)))
     }
 }
 

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures::{AsyncBufRead, TryStreamExt};
 use http::{Method, Request};
 use http_body_util::BodyExt;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIGroupList;
 use kube::client::Body;
 use parking_lot::Mutex;
 use piecework_api::version;
@@ -33,6 +34,7 @@ pub struct ApiClient {
     reported_warnings: Arc<Mutex<BTreeSet<String>>>,
     server_arguments: Arc<[String]>,
     is_piecework: Arc<OnceCell<bool>>,
+    groups: Arc<OnceCell<APIGroupList>>,
 }
 
 impl ApiClient {
@@ -44,6 +46,7 @@ impl ApiClient {
             reported_warnings: Arc::default(),
             server_arguments: Arc::default(),
             is_piecework: Arc::default(),
+            groups: Arc::default(),
         }
     }
 
@@ -110,6 +113,13 @@ impl ApiClient {
             Ok(response["gitVersion"].as_str().is_some_and(version::is_piecework))
         };
         self.is_piecework.get_or_try_init(ask).await.copied()
+    }
+
+    /// Returns whether the server has this API group. A client and its clones ask only once, so a
+    /// custom group may have come or gone since.
+    pub async fn has_group(&self, name: &str) -> Result<bool, Failure> {
+        let list = self.groups.get_or_try_init(|| self.get_typed("/apis")).await?;
+        Ok(list.groups.iter().any(|group| group.name == name))
     }
 
     /// Sends a GET request.

@@ -7,6 +7,10 @@ use serde_json::Value;
 use super::{ApiClient, Failure};
 use crate::path::escape;
 
+/// Asks for the resources of all groups in one document. An older server lists only the groups.
+const AGGREGATED: &str =
+    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
+
 /// One resource as published by discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
@@ -88,21 +92,25 @@ pub struct Resources(pub Vec<Resource>);
 impl Resources {
     /// Fetches the discovery documents, skipping groups that cannot be read.
     pub async fn discover(client: &ApiClient) -> Result<Self, Failure> {
-        let mut resources = parse_resource_list("", "v1", &client.get("/api/v1").await?);
-        let groups = client.get("/apis").await?;
-        for group in groups["groups"].as_array().into_iter().flatten() {
-            let name = group["name"].as_str().unwrap_or_default();
-            let preferred = group["preferredVersion"]["version"].as_str();
-            let version =
-                preferred.or_else(|| group["versions"][0]["version"].as_str()).unwrap_or_default();
+        let core = client.get_as("/api", AGGREGATED).await?;
+        let mut resources = match core.pointer("/items/0/versions/0") {
+            Some(version) => parse_resource_list("", "v1", version),
+            None => parse_resource_list("", "v1", &client.get("/api/v1").await?),
+        };
+        let list = client.get_as("/apis", AGGREGATED).await?;
+        let is_aggregated = list.get("items").is_some();
+        for group in get_either(&list, "groups", "/items").as_array().into_iter().flatten() {
+            let name = get_either(group, "name", "/metadata/name").as_str().unwrap_or_default();
+            let mut versions = Vec::from_iter(group["versions"].as_array().into_iter().flatten());
+            // An aggregated document is in this order already.
+            versions.sort_by_key(|entry| entry["version"] != group["preferredVersion"]["version"]);
             // A custom kind need not exist in the preferred version of its group.
-            let listed = group["versions"].as_array().filter(|_| name.contains('.'));
-            let mut versions = vec![version];
-            for entry in listed.into_iter().flatten() {
-                versions.extend(entry["version"].as_str().filter(|other| *other != version));
-            }
-            for version in versions {
-                if let Ok(document) =
+            for entry in versions.into_iter().take(if name.contains('.') { usize::MAX } else { 1 })
+            {
+                let version = entry["version"].as_str().unwrap_or_default();
+                if is_aggregated {
+                    resources.extend(parse_resource_list(name, version, entry));
+                } else if let Ok(document) =
                     client.get(&format!("/apis/{}/{}", escape(name), escape(version))).await
                 {
                     resources.extend(parse_resource_list(name, version, &document));
@@ -183,19 +191,24 @@ impl Resources {
     }
 }
 
+/// Returns the `field` of a plain document, or else what an aggregated one has at `pointer`.
+fn get_either<'a>(object: &'a Value, field: &str, pointer: &str) -> &'a Value {
+    object.get(field).or_else(|| object.pointer(pointer)).unwrap_or(&Value::Null)
+}
+
 fn parse_resource_list(group: &str, version: &str, document: &Value) -> Vec<Resource> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
     let strings =
         |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let mut resources = Vec::new();
     for entry in document["resources"].as_array().into_iter().flatten() {
-        let plural = text(&entry["name"]);
-        // Skip subresources.
-        if plural.is_empty() || plural.contains('/') {
+        let plural = text(get_either(entry, "name", "/resource"));
+        let kind = text(get_either(entry, "kind", "/responseKind/kind"));
+        // Skip subresources, and an aggregated entry without a kind, which only holds some.
+        if plural.is_empty() || plural.contains('/') || kind.is_empty() {
             continue;
         }
-        let kind = text(&entry["kind"]);
-        let singular = Some(text(&entry["singularName"]))
+        let singular = Some(text(get_either(entry, "singularName", "/singularResource")))
             .filter(|s| !s.is_empty())
             .unwrap_or_else(|| kind.to_ascii_lowercase());
         resources.push(Resource {
@@ -204,7 +217,7 @@ fn parse_resource_list(group: &str, version: &str, document: &Value) -> Vec<Reso
             plural,
             singular,
             kind,
-            namespaced: entry["namespaced"].as_bool().unwrap_or(false),
+            namespaced: entry["namespaced"].as_bool().unwrap_or(entry["scope"] == "Namespaced"),
             short_names: strings(&entry["shortNames"]),
             categories: strings(&entry["categories"]),
             verbs: strings(&entry["verbs"]),
