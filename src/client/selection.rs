@@ -73,8 +73,10 @@ impl Connection {
     fn track_submissions(mut self) -> Self {
         if let Some(server) = &self.server
             && (self.data_dir.is_none() || self.data_dir != find_enclosing_server())
-            && let Some(history) =
-                data_dir::default_path().ok().as_deref().and_then(LocalHistory::open)
+            && let Ok(own) = data_dir::default_path()
+            // The directory's own server records its Jobs there anyway.
+            && self.data_dir.as_ref() != Some(&own)
+            && let Some(history) = LocalHistory::open(&own)
         {
             self.client = history.track_submissions(self.client, server.url.clone());
         }
@@ -118,9 +120,9 @@ impl Selection {
     /// Fails with instructions if the server is down and this command may not start it.
     pub async fn connect_to_server(self, purpose: Purpose) -> anyhow::Result<Connection> {
         let is_submission = matches!(purpose, Purpose::Submit { .. });
-        let directory = match self {
-            Self::Server(connection) => match &connection.data_dir {
-                Some(path) if is_submission && personal::exists(path)? => path.clone(),
+        let (directory, earlier) = match self {
+            Self::Server(connection) => match connection.data_dir.clone() {
+                Some(path) if is_submission && personal::exists(&path)? => (path, Some(connection)),
                 _ => return Ok(connection.track_submissions()),
             },
             Self::Directory { path, is_default } => {
@@ -135,10 +137,13 @@ impl Selection {
                      --data-dir {argument}`, or choose another with --kubeconfig or --context",
                     path.display()
                 );
-                if is_default { launch::prepare_default_directory()? } else { path }
+                (if is_default { launch::prepare_default_directory()? } else { path }, None)
             }
         };
         let is_started = launch::start(&directory, purpose).await?;
+        if let Some(connection) = earlier.filter(|_| !is_started) {
+            return Ok(connection.track_submissions());
+        }
         let Some(connection) = probe_server(&directory).await? else {
             bail!("the personal server has ended; see {}/server.log", directory.display());
         };
