@@ -19,7 +19,7 @@ mod with;
 use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
-use piecework_cli::{JobQuery, options::Scope};
+use piecework_cli::{JobQuery, Verb, options::Scope};
 use piecework_jobs::{command::caller::Caller, names::Access};
 use piecework_manifests::error::{COMPLETE, REJECTED};
 
@@ -68,6 +68,7 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
     }
     process.is_server =
         matches!(arguments.command, Command::Server(_) | Command::Agent(_) | Command::With(_));
+    process.is_single_threaded = only_sends_requests(&arguments.command);
     for warning in &arguments.warnings {
         tracing::warn!("{warning}");
     }
@@ -86,6 +87,15 @@ fn is_service(command: &Command) -> bool {
     match command {
         Command::Server(options) => !options.personal.is_control(),
         _ => matches!(command, Command::Agent(_) | Command::Controllers(_)),
+    }
+}
+
+/// Returns whether the command's work is a series of small requests. Passing each of them between
+/// threads would cost more than the request itself.
+fn only_sends_requests(command: &Command) -> bool {
+    match command {
+        Command::Submit(options) => options.job.upload.is_none(),
+        _ => matches!(command, Command::Verb(Verb::Wait(_))),
     }
 }
 

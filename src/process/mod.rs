@@ -112,6 +112,8 @@ pub struct Process {
     pub error_code: u8,
     /// Whether the command needs `--allow-host-processes` to start without containers.
     pub is_server: bool,
+    /// Whether all tasks of the command share the main thread.
+    pub is_single_threaded: bool,
 }
 
 impl Process {
@@ -133,7 +135,14 @@ impl Process {
     ) -> Self {
         let log = LogQueue::default();
         logging::init(verbosity, filter, log_format, is_service, log.clone());
-        Self { log, log_format, rootless: None, error_code: FAILED, is_server: false }
+        Self {
+            log,
+            log_format,
+            rootless: None,
+            error_code: FAILED,
+            is_server: false,
+            is_single_threaded: false,
+        }
     }
 
     /// Enters the user namespace of the data directory, unless the process runs as root.
@@ -181,7 +190,7 @@ impl Process {
 
     /// Runs `command` on a new tokio runtime, cleans up, and returns the exit code.
     pub fn run(mut self, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
-        let code = match executor::build() {
+        let code = match executor::build(self.is_single_threaded) {
             Ok(runtime) => {
                 // With a handler, a write beyond `ulimit -f` fails instead of killing the process.
                 // Unlike an ignored signal, a handler is not inherited by a user's command.
