@@ -71,6 +71,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
                 half_life: options.share_half_life,
                 max_backfill_delay: options.max_backfill_delay,
             },
+            retires_commands: options.personal.is_server,
             storage_class_aliases: options.storage_class_alias.clone(),
             ..options.jobs.to_controller_options()
         }),

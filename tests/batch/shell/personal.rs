@@ -36,6 +36,35 @@ fn an_idle_server_exits_and_its_jobs_stay_usable() {
     check(&Shell::new(Account::Rootless), script);
 }
 
+#[host_test(Root)]
+fn old_commands_retire_into_the_history_and_stay_usable() {
+    let script = include_str!("personal/old_commands_retire_into_the_history_and_stay_usable.bash");
+    check(&Shell::new(Account::Rootless), script);
+}
+
+#[host_test(Root)]
+fn submissions_and_idle_checks_make_few_requests() {
+    let script = r#"
+        export PIECEWORK_CONFIG=$PWD/server.toml
+        echo "audit-log = '$PWD/audit'" > server.toml
+        piecework submit --name held --host -- sh -c "$gate"
+        piecework suspend held
+        checks() { grep -c '"requestURI":"/apis/batch/v1/namespaces/default/jobs/held".*kubernetes-admin' audit; }
+        export -f checks
+        : > audit
+        eventually '[ "$(checks)" -ge 1 ]'
+        : > audit
+        eventually '[ "$(checks)" -ge 2 ]'
+        exits 1 grep '"requestURI":"/apis/batch/v1/jobs' audit
+
+        : > audit
+        piecework submit --host -- true
+        test "$(grep -c '"sourceIPs":\["127.0.0.1"\].*kubernetes-admin' audit)" -le 20
+        grep -c '"requestURI":"/livez"' audit | equals 1
+        piecework cancel held"#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
 #[smoke_test(Root)]
 fn work_survives_a_stop_a_crash_and_an_upgrade() {
     let script = include_str!("personal/work_survives_a_stop_a_crash_and_an_upgrade.bash");

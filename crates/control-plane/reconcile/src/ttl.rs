@@ -2,7 +2,7 @@
 //! (spec/jobs.md 6; "TTL mechanism for finished Jobs" on the Jobs page).
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use piecework_batch_api::extensions::{JobExtensions, NOTICE_FINALIZER};
 
 use crate::{
@@ -28,7 +28,7 @@ pub enum TtlDecision {
 }
 
 /// Returns the annotated TTL for this outcome (spec/extensions.md), or else the one in the spec.
-fn select_ttl(job: &Job, succeeded: bool) -> Option<SignedDuration> {
+pub(crate) fn select_ttl(job: &Job, succeeded: bool) -> Option<SignedDuration> {
     let extensions = JobExtensions::from_job(job);
     let annotated =
         if succeeded { extensions.ttl_after_success } else { extensions.ttl_after_failure };
@@ -36,19 +36,33 @@ fn select_ttl(job: &Job, succeeded: bool) -> Option<SignedDuration> {
     annotated.or(seconds.map(|seconds| SignedDuration::from_secs(seconds.max(0).into())))
 }
 
+/// Returns the condition with which the Job has finished.
+pub(crate) fn find_end(job: &Job) -> Option<&JobCondition> {
+    let status = job.status.as_ref()?;
+    conditions::find_true(status, COMPLETE).or_else(|| conditions::find_true(status, FAILED))
+}
+
 /// Checks whether the Job's TTL has expired at `now`.
 pub fn decide(job: &Job, now: Timestamp) -> TtlDecision {
-    let terminal = job.status.as_ref().and_then(|status| {
-        conditions::find_true(status, COMPLETE).or_else(|| conditions::find_true(status, FAILED))
-    });
-    let Some(terminal) = terminal.filter(|_| job.metadata.deletion_timestamp.is_none()) else {
+    decide_with_default(job, None, now)
+}
+
+/// Like [`decide`], with a TTL for a Job that has none.
+pub fn decide_with_default(
+    job: &Job,
+    default: Option<SignedDuration>,
+    now: Timestamp,
+) -> TtlDecision {
+    let Some(terminal) = find_end(job).filter(|_| job.metadata.deletion_timestamp.is_none()) else {
         return TtlDecision::Keep;
     };
     // The deletion would take the notice and its Secret first.
     if ownership::has_finalizer(&job.metadata, NOTICE_FINALIZER) {
         return TtlDecision::Keep;
     }
-    let Some(ttl) = select_ttl(job, terminal.type_ == COMPLETE) else { return TtlDecision::Keep };
+    let Some(ttl) = select_ttl(job, terminal.type_ == COMPLETE).or(default) else {
+        return TtlDecision::Keep;
+    };
     let Some(finished) = &terminal.last_transition_time else {
         return TtlDecision::MissingFinishTime;
     };
@@ -71,7 +85,7 @@ pub fn decide(job: &Job, now: Timestamp) -> TtlDecision {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::{
-        api::batch::v1::{JobCondition, JobSpec, JobStatus},
+        api::batch::v1::{JobSpec, JobStatus},
         apimachinery::pkg::apis::meta::v1::{OwnerReference, Time},
     };
 

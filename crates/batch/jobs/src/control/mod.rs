@@ -39,13 +39,13 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Fails for a schedule, if the Job cannot be read, or if only the history has it.
+/// Fails for a schedule, if the Job cannot be read, or if it is gone without having finished.
 pub async fn find_job(client: &ApiClient, job: Resolved) -> Result<Job, Failure> {
     let job = job.require_job(client).await?;
     let (sweep, _) = Sweep::open_available(client, &job).await?;
     let newest = sweep.advance().await?.newest;
     let problem = match newest.outcome {
-        _ if newest.exists => return Ok(newest.job),
+        _ if newest.exists || is_finished(&newest.job) => return Ok(newest.job),
         JobOutcome::Active => {
             "belongs to a `piecework run`; name it on its host, and without --kubeconfig"
         }

@@ -1,9 +1,9 @@
 //! The TTL controller, which deletes finished Jobs after `ttlSecondsAfterFinished`
 //! (spec/jobs.md 6).
 //!
-//! Expiry is confirmed with a fresh read, and the foreground deletion is conditional on that
-//! version.
+//! Expiry is confirmed with a fresh read, and the deletion is conditional on that version.
 
+mod retirement;
 #[cfg(test)]
 mod tests;
 
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::{Client, api::PropagationPolicy};
+use parking_lot::Mutex;
 use piecework_client::{
     Api,
     clock::Clock,
@@ -20,8 +21,9 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
+    batch::retirement::RecentCommands,
     ownership::{self, ObjectRef},
-    ttl::{TtlDecision, decide},
+    ttl::{TtlDecision, decide, decide_with_default},
 };
 
 use crate::{
@@ -62,7 +64,11 @@ pub(crate) fn start(
         jobs: informers.jobs.cache.clone(),
         clock: clock.clone(),
         metrics: options.metrics.clone(),
+        recent: Arc::default(),
     });
+    if options.retires_commands {
+        retirement::watch(informers, queue.clone(), controller.recent.clone());
+    }
     tasks.spawn(async move {
         controller.jobs.synced().await;
         let sync = move |key: String| {
@@ -91,13 +97,16 @@ struct TtlController {
     jobs: Cache<Job>,
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
+    /// Stays empty unless commands are retired.
+    recent: Arc<Mutex<RecentCommands>>,
 }
 
 impl TtlController {
     async fn sync(&self, key: String) -> Result<Requeue, TtlError> {
         let Some(cached) = self.jobs.get(&key) else { return Ok(Requeue::No) };
         let now = self.clock.now();
-        match decide(&cached, now) {
+        let retirement_ttl = self.recent.lock().find_ttl(&cached);
+        match decide_with_default(&cached, retirement_ttl, now) {
             TtlDecision::Keep => return Ok(Requeue::No),
             TtlDecision::RequeueAt(expiry) => return Ok(Requeue::deadline(Some(expiry), now)),
             TtlDecision::MissingFinishTime => return Err(TtlError::MissingFinishTime),
@@ -115,17 +124,26 @@ impl TtlController {
             return Ok(Requeue::No);
         };
         let now = self.clock.now();
-        match decide(&fresh, now) {
+        let retirement_ttl = self.recent.lock().find_ttl(&fresh);
+        match decide_with_default(&fresh, retirement_ttl, now) {
             TtlDecision::Keep => Ok(Requeue::No),
             TtlDecision::RequeueAt(expiry) => Ok(Requeue::deadline(Some(expiry), now)),
             TtlDecision::MissingFinishTime => Err(TtlError::MissingFinishTime),
             TtlDecision::Delete { since } => {
+                let propagation = match retirement_ttl {
+                    None => PropagationPolicy::Foreground,
+                    // This takes fewer writes, and frees the name at once.
+                    Some(_) if retirement::is_recorded(&self.client, &fresh).await? => {
+                        PropagationPolicy::Background
+                    }
+                    Some(_) => return Ok(Requeue::No),
+                };
                 // Upstream checks only the UID, so it can delete a Job whose TTL is removed
                 // concurrently.
                 match writes::delete_if_unchanged(
                     &api,
                     &ObjectRef::from_meta(&fresh.metadata),
-                    PropagationPolicy::Foreground,
+                    propagation,
                 )
                 .await
                 {

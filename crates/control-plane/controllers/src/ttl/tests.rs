@@ -11,8 +11,8 @@ use kube::{
     Resource,
     api::{ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams},
 };
-use parking_lot::Mutex;
 use piecework_apiserver::{ApiServer, Identity, Options as ServerOptions, pki::Pki};
+use piecework_batch_api::sweep::COMMAND_LINE_ANNOTATION;
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
 use tower::ServiceExt;
@@ -338,6 +338,7 @@ async fn concurrent_ttl_removal_prevents_deletion() {
         jobs: frozen_cache(&fixture.jobs).await,
         clock: Arc::new(ManualClock::new(6000)),
         metrics: Arc::default(),
+        recent: Arc::default(),
     };
     assert_eq!(controller.sync("default/late".into()).await.unwrap(), Requeue::No);
     assert_eq!(fixture.delete_requests("late").len(), 1);
@@ -361,6 +362,7 @@ async fn confirms_expiry_with_fresh_read() {
         jobs: cache,
         clock: Arc::new(ManualClock::new(6000)),
         metrics: Arc::default(),
+        recent: Arc::default(),
     };
     fixture.set_ttl("saved", json!(9000)).await;
     assert_eq!(
@@ -388,4 +390,29 @@ async fn hanging_deletions_do_not_block_other_jobs() {
     }
     let deletion = fixture.wait_for_deletion(&fixture.jobs, "other");
     tokio::time::timeout(Duration::from_secs(30), deletion).await.unwrap();
+}
+
+/// This server has no history, so the Job holds its only result.
+#[tokio::test]
+async fn keeps_a_command_that_the_history_lacks() {
+    let fixture = fixture(1000).await;
+    fixture.create("a", Value::Null).await;
+    let patch = json!({"metadata": {"annotations": {COMMAND_LINE_ANNOTATION: "true"}}});
+    fixture.jobs.patch("a", &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
+    fixture.finish("a").await;
+    let job = fixture.jobs.get("a").await.unwrap();
+    let mut later = job.clone();
+    later.metadata.name = Some("b".into());
+    let mut recent = RecentCommands::default();
+    recent.insert(&later);
+    assert!(recent.find_ttl(&job).is_some());
+    let controller = TtlController {
+        client: fixture.client.clone(),
+        jobs: frozen_cache(&fixture.jobs).await,
+        clock: Arc::new(ManualClock::new(6000)),
+        metrics: Arc::default(),
+        recent: Arc::new(Mutex::new(recent)),
+    };
+    assert_eq!(controller.sync("default/a".into()).await.unwrap(), Requeue::No);
+    assert_eq!(fixture.delete_requests("a"), [Value::Null; 0]);
 }

@@ -14,6 +14,7 @@ pub mod oom;
 pub mod oom_kill;
 pub mod quota_claim;
 pub mod records;
+pub mod retirement;
 pub(crate) mod retry_placement;
 pub(crate) mod steering;
 pub mod variables;

@@ -1,0 +1,44 @@
+//! Tracks the finished commands of a personal server, and asks its history before one is deleted.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::{Client, ResourceExt, api::GetParams, core::Request};
+use parking_lot::Mutex;
+use piecework_batch_api::history::{GROUP, JobOutcome, JobRecord, RESOURCE, VERSION};
+use piecework_client::{informer::Delta, workqueue::Workqueue};
+use piecework_reconcile::{batch::retirement::RecentCommands, ownership};
+
+use crate::informers::Informers;
+
+/// Keeps `recent` up to date, and enqueues each command that drops out of it.
+pub(super) fn watch(
+    informers: &mut Informers,
+    queue: Workqueue<String>,
+    recent: Arc<Mutex<RecentCommands>>,
+) {
+    informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
+        let mut recent = recent.lock();
+        if let Delta::Updated { old, .. } | Delta::Deleted(old) = delta {
+            recent.remove(old);
+        }
+        if let Delta::Updated { new, .. } | Delta::Added(new) = delta
+            && let Some(name) = recent.insert(new)
+        {
+            queue.add(format!("{}/{name}", new.namespace().unwrap_or_default()));
+        }
+    });
+}
+
+/// Returns whether the history has the Job's outcome, and will keep it after the Job's deletion.
+pub(super) async fn is_recorded(client: &Client, job: &Job) -> kube::Result<bool> {
+    let namespace = job.namespace().unwrap_or_default();
+    let request =
+        Request::new(format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/{RESOURCE}"))
+            .get(ownership::uid(&job.metadata), &GetParams::default());
+    match client.request::<JobRecord>(request.map_err(kube::Error::BuildRequest)?).await {
+        Ok(record) => Ok(record.outcome != JobOutcome::Active && !record.ends_with_job),
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 410) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
