@@ -55,13 +55,14 @@ fn comparisons_add_to_one_results_file_and_clean_up() {
     };
     compare(&["--only=items,options,slots,collect,uneven,output,startup,resume"]);
     compare(&["--only=queue,backlog,nodes,etcd"]);
+    compare(&["--only=collect-each,stop,ten-items,idle,results-dir,container-items,service"]);
     let baseline = Path::new(BENCH).with_file_name("piecework");
     compare(&["--only=items", "--baseline", baseline.to_str().unwrap()]);
 
     let results: Vec<serde_json::Value> =
         serde_json::from_slice(&fs::read(&results).unwrap()).unwrap();
-    assert_eq!(results.len(), 13, "{results:?}");
-    assert_eq!(results[12]["rows"][0]["against"], "baseline");
+    assert_eq!(results.len(), 20, "{results:?}");
+    assert_eq!(results[19]["rows"][0]["against"], "baseline");
     for row in results.iter().flat_map(|comparison| comparison["rows"].as_array().unwrap()) {
         let count = |field: &str| row[field].as_array().unwrap().len();
         let has_reference = row["against"] != "";

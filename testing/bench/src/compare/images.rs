@@ -21,7 +21,6 @@ use crate::containerd::Containerd;
 
 /// One start is too short to time reliably, so a trial reports the mean of this many.
 const STARTS: u32 = 10;
-const ITEMS: u32 = 1000;
 const LARGE_IMAGE_MEGABYTES: u32 = 1400;
 
 /// Measures one `echo` in an image that is present. Podman gets no network.
@@ -53,23 +52,6 @@ pub(super) async fn measure_start(testbed: &Testbed, side: Side) -> anyhow::Resu
     }
     let metric = Metric { name: "one container, start to exit", unit: "ms", against: "Podman" };
     Ok(vec![(metric, 1000.0 * seconds / f64::from(starts))])
-}
-
-/// Measures the rate of `echo` items that have a container each.
-pub(super) async fn measure_items(testbed: &Testbed) -> anyhow::Result<Sample> {
-    let directory = testbed.create_dir()?;
-    import_busybox(testbed, directory.path()).await?;
-    let count = testbed.scale(ITEMS);
-    let mut command = build_run_command(testbed, directory.path(), "busybox");
-    command.args(["--array", &format!("1-{count}"), "--", "echo", "{}"]);
-    let start = Instant::now();
-    let output = testbed.supervise(read_stdout(&mut command)).await?;
-    let seconds = start.elapsed().as_secs_f64();
-    let mut printed = output.lines().map(str::parse).collect::<Result<Vec<u32>, _>>()?;
-    printed.sort_unstable();
-    ensure!(printed.into_iter().eq(1..=count), "`run` did not print each item's output once");
-    let metric = Metric { name: "tiny items, a container each", unit: "items/s", against: "" };
-    Ok(vec![(metric, f64::from(count) / seconds)])
 }
 
 /// A registry on loopback that has a large image.

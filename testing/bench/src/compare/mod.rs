@@ -9,6 +9,7 @@ mod control_plane;
 mod images;
 mod queue;
 mod results;
+mod scripts;
 mod shell;
 mod testbed;
 mod upload;
@@ -25,6 +26,7 @@ use self::{
     images::LargeImage,
     queue::Queue,
     results::{Baseline, Conditions, Metric, Results, count_cores, format_header},
+    scripts::Script,
     testbed::Testbed,
     versions::{Tool, describe_checkout, hash_file},
 };
@@ -45,6 +47,20 @@ pub enum Comparison {
     /// 60 host items that collect a file, with a new or unchanged upload of 100 MB, against three
     /// files.
     Collect,
+    /// One host item that collects 10,000 empty files, against creating them and rsync.
+    CollectMany,
+    /// 1,000 host items that each collect a file, against xargs.
+    CollectEach,
+    /// Starting 100 host items at once and stopping them, against GNU parallel.
+    Stop,
+    /// Ten tiny host items, against GNU parallel.
+    TenItems,
+    /// 200 `submit`s to a personal server, against task-spooler.
+    Submit,
+    /// The memory and idle CPU use of a personal server after 2,000 Jobs, against a new one.
+    Idle,
+    /// `results --dir` of 20,000 items, against `cp -r`.
+    ResultsDir,
     /// 4,000 tiny and 48 slow host items, against xargs.
     Uneven,
     /// 119 MB of text and 400 MiB of random bytes into a pipe, against GNU parallel.
@@ -57,8 +73,14 @@ pub enum Comparison {
     Queue,
     /// One container from start to exit, against Podman (needs root).
     Container,
-    /// 1,000 tiny items with a container each (needs root).
+    /// 500 tiny items with a container each, against xargs (needs root).
     ContainerItems,
+    /// A manifest that prints 5,000,000 lines, against Podman (needs root).
+    Lines,
+    /// A Job beside a Deployment that ignores SIGTERM, against the Job alone (needs root).
+    Service,
+    /// Importing and running an archive of 300 MB, against Podman (needs root).
+    Import,
     /// Pulling and running an image of 1.4 GB, against containerd and Podman (needs root).
     Pull,
     /// 20,000 tiny tasks in batches, against HyperQueue (needs root).
@@ -96,22 +118,32 @@ impl Comparison {
     async fn check_requirements(self, has_baseline: bool) -> anyhow::Result<Vec<String>> {
         let needs_root = matches!(
             self,
-            Self::Container | Self::ContainerItems | Self::Pull | Self::Tasks | Self::Pods
+            Self::Container
+                | Self::ContainerItems
+                | Self::Lines
+                | Self::Service
+                | Self::Import
+                | Self::Pull
+                | Self::Tasks
+                | Self::Pods
         );
         ensure!(!needs_root || piecework::data_dir::is_root(), "it needs root");
         let tools: &[Tool] = match self {
             Self::Etcd => &[Tool::Etcd],
             Self::Queue => &[Tool::Time],
             Self::Pull => &[Tool::Registry, Tool::Skopeo, Tool::Containerd, Tool::Podman],
+            Self::Import => &[Tool::Skopeo, Tool::Podman],
             _ if has_baseline => &[],
-            Self::Container => &[Tool::Podman],
+            Self::Container | Self::Lines => &[Tool::Podman],
             Self::Items | Self::Slots | Self::Uneven => &[Tool::Parallel, Tool::Xargs],
-            Self::Output | Self::Startup => &[Tool::Parallel],
+            Self::Output | Self::Startup | Self::Stop | Self::TenItems => &[Tool::Parallel],
+            Self::CollectEach | Self::ContainerItems => &[Tool::Xargs],
+            Self::Submit => &[Tool::TaskSpooler],
             Self::Tasks => &[Tool::HyperQueue],
             Self::ControlPlane => &[Tool::Kubernetes, Tool::Etcd],
-            Self::Upload => &[Tool::Rsync],
-            Self::Options | Self::Collect | Self::Resume => &[],
-            Self::ContainerItems | Self::Pods | Self::Backlog | Self::Nodes => &[],
+            Self::Upload | Self::CollectMany => &[Tool::Rsync],
+            Self::Options | Self::Collect | Self::Resume | Self::Idle | Self::ResultsDir => &[],
+            Self::Service | Self::Pods | Self::Backlog | Self::Nodes => &[],
         };
         futures::future::try_join_all(tools.iter().map(|tool| tool.read_version())).await
     }
@@ -154,16 +186,10 @@ impl Contender<'_> {
                 };
                 testbed.supervise(self.image.insert(image).measure(testbed, side)).await
             }
-            Comparison::Resume
-            | Comparison::ContainerItems
-            | Comparison::Pods
-            | Comparison::Etcd
-                if side == Side::Reference =>
-            {
+            Comparison::Resume | Comparison::Pods | Comparison::Etcd if side == Side::Reference => {
                 Ok(Sample::new())
             }
             Comparison::Resume => shell::measure_resume(testbed).await,
-            Comparison::ContainerItems => images::measure_items(testbed).await,
             Comparison::Tasks => containers::measure_tasks(testbed, side).await,
             Comparison::Pods => containers::measure_pods(testbed).await,
             Comparison::Backlog => backlog::measure(testbed, side).await,
@@ -171,6 +197,10 @@ impl Contender<'_> {
             Comparison::Upload => upload::measure(testbed, side).await,
             Comparison::Etcd => control_plane::measure_etcd(testbed).await,
             Comparison::ControlPlane => control_plane::measure_kubernetes(testbed, side).await,
+            _ => {
+                let script = Script::find(comparison).context("it has no trial")?;
+                script.measure(&comparison.name(), testbed, side).await
+            }
         }
     }
 }

@@ -22,6 +22,7 @@ pub(super) enum Tool {
     Containerd,
     Registry,
     Skopeo,
+    TaskSpooler,
 }
 
 impl Tool {
@@ -39,12 +40,14 @@ impl Tool {
             Self::Containerd => "containerd".into(),
             Self::Registry => "docker-registry".into(),
             Self::Skopeo => "skopeo".into(),
+            Self::TaskSpooler => "tsp".into(),
         });
         match self {
             Self::HyperQueue => command.args([
                 "-c",
                 "import importlib.metadata as m; print('HyperQueue', m.version('hyperqueue'))",
             ]),
+            Self::TaskSpooler => command.arg("-V"),
             _ => command.arg("--version"),
         };
         let version = read_first_line(&mut command).await;
