@@ -129,7 +129,9 @@ impl<'a> Batch<'a> {
             failed: true,
             ..self.identity.clone()
         };
-        let Some((mut attempt, output)) = journal.read_last(&container) else { return Ok(()) };
+        let Some((mut attempt, output)) = journal.read_last(&container).pop() else {
+            return Ok(());
+        };
         let earlier = self.tallies.get(attempt.index.unwrap_or(0));
         if is_stopped && earlier.interruptions < MAX_INTERRUPTIONS {
             attempt.mark_interrupted();

@@ -455,6 +455,7 @@ const INTERNAL: Section = Section {
         (batch::BATCH_INPUTS_ANNOTATION, "Pod: the input lines of its batch."),
         (batch::BATCH_MAX_FAILS_ANNOTATION, "Pod: how many failed items end its batch."),
         (batch::BATCH_SLICE_ANNOTATION, "Pod: for how long its batch starts items."),
+        (batch::slots::BATCH_SLOTS_ANNOTATION, "Pod: how many items of its batch run at once."),
         (steering::BATCH_DRAIN_ANNOTATION, "Pod: its batch ends after the current item."),
         (node_labels::DEPARTED_ANNOTATION, "Node: its temporary agent has left."),
         ("piecework.dev/agent", "Node: the agent that owns it."),

@@ -55,7 +55,7 @@ pub(crate) fn fuzz_journal(input: &[u8]) {
     assert_eq!(reports, read(3, true), "restarts changed the reports");
 
     let Reports { attempts, progress } = reports;
-    let started = progress.count_finished() as usize + usize::from(progress.running.is_some());
+    let started = (progress.count_finished() + progress.running.len()) as usize;
     assert_eq!(attempts.len(), started);
     let mut output_end = 0;
     for (position, (attempt, output)) in attempts.iter().enumerate() {
@@ -97,7 +97,7 @@ fn read_journal(input: &[u8], parts: usize, restarts: bool) -> io::Result<Report
         reader.acknowledge();
     }
     let interrupted = reader.read_last(&container);
-    attempts.extend(interrupted.map(|(attempt, output)| (attempt, output.frames)));
+    attempts.extend(interrupted.into_iter().map(|(attempt, output)| (attempt, output.frames)));
     Ok(Reports { attempts, progress: reader.to_progress() })
 }
 
@@ -111,7 +111,7 @@ fn encode_frames(input: &[u8]) -> Vec<u8> {
         let time = words.next().unwrap_or("0").parse().ok()?;
         let text = words.next().unwrap_or_default();
         Some(match kind {
-            "start" => Frame::Start { time },
+            "start" => Frame::Start { time, position: None },
             "output" => {
                 checksum.update(Stream::Stdout, text.as_bytes());
                 Frame::Output { time, stream: Stream::Stdout, bytes: text.into() }
@@ -124,7 +124,7 @@ fn encode_frames(input: &[u8]) -> Vec<u8> {
                 }
             }
             "freed" => Frame::Freed { bytes: time },
-            "release" => Frame::Release,
+            "release" => Frame::Release { position: text.parse().ok() },
             "end" => Frame::End,
             _ => return None,
         })

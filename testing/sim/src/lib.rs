@@ -59,6 +59,8 @@ pub struct SimulationReport {
     pub succeeded_items: usize,
     /// Number of attempts that batches reported as failed.
     pub failed_items: usize,
+    /// The most items that one Pod ran at once.
+    pub max_running_items: usize,
     /// Number of commands' successes whose output was compared with the ledger.
     pub verified_results: usize,
     /// The last audited store revision.
@@ -104,6 +106,7 @@ pub fn simulate(
             pods: 0,
             succeeded_items: 0,
             failed_items: 0,
+            max_running_items: 0,
             verified_results: 0,
             revisions: 0,
             requests: 0,
@@ -119,6 +122,7 @@ pub fn simulate(
                 (report.jobs, report.pods) = simulation.audit.count_jobs_and_pods();
                 (report.succeeded_items, report.failed_items) =
                     simulation.audit.count_item_results();
+                report.max_running_items = simulation.audit.max_running_items;
                 report.verified_results = simulation.verified_results;
                 report.revisions = simulation.audit.revision;
                 report.requests = simulation.request_count();

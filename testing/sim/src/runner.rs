@@ -1,4 +1,4 @@
-//! A stand-in for the runner of a command or a batch, which writes the journal on the simulated
+//! A stand-in for the runner of a command or a batch, which writes the journals on the simulated
 //! clock. Unlike the real one, it never waits for acknowledgements or for room.
 
 use std::{
@@ -7,10 +7,12 @@ use std::{
     time::Duration,
 };
 
+use futures::{FutureExt, future::try_join_all};
+use parking_lot::Mutex;
 use piecework_logs::{Checksum, Stream};
 use piecework_runner::{
     exit::ItemExit,
-    journal::{FIRST_FRAME, Frame, JOURNAL_FILE},
+    journal::{FIRST_FRAME, Frame, format_name},
     plan::{PLAN_FILE, PLAN_VARIABLE, Plan},
 };
 use piecework_runtime::ContainerSpec;
@@ -38,8 +40,16 @@ pub struct SimulatedRunner {
     pod_uid: String,
     plan: Plan,
     indexes: Vec<u32>,
-    journal: File,
+    journals: Vec<File>,
     ledger: Ledger,
+    /// The position of the next item that no slot has taken.
+    next: Mutex<usize>,
+}
+
+/// One slot of a runner.
+struct Slot<'a> {
+    runner: &'a SimulatedRunner,
+    journal: &'a File,
     /// In nanoseconds. Only the differences between these times affect the Job.
     time: u64,
     /// The current item.
@@ -62,16 +72,15 @@ impl SimulatedRunner {
             let index = variable("JOB_COMPLETION_INDEX").and_then(|text| text.parse().ok());
             indexes.push(index.unwrap_or(0));
         }
+        let open = |slot| File::options().write(true).open(locate(&format_name(slot))?).ok();
         Some(SimulatedRunner {
+            journals: (0..plan.slots.max(1)).map(open).collect::<Option<_>>()?,
             container_id: spec.id.clone(),
             pod_uid: spec.sandbox.clone(),
             plan,
             indexes,
-            journal: File::options().write(true).open(locate(JOURNAL_FILE)?).ok()?,
             ledger: ledger.clone(),
-            time: SimulatedClock::epoch().as_nanosecond() as u64,
-            execution: Execution::default(),
-            checksum: Checksum::default(),
+            next: Mutex::new(1),
         })
     }
 
@@ -81,38 +90,82 @@ impl SimulatedRunner {
     ///
     /// Fails if the journal cannot be written. The container then never ends.
     pub async fn run(
-        mut self,
+        self,
         runtime: ScriptedRuntime,
         script: ContainerScript,
         mut random: Random,
     ) -> io::Result<()> {
-        let container_id = self.container_id.clone();
-        let is_running = || runtime.running().contains(&container_id);
+        let is_running = || runtime.running().contains(&self.container_id);
         if !is_running() {
             return Ok(());
         }
+        let others = (1..self.journals.len()).map(|_| Random::new(random.next(), "slot", 0));
+        let mut generators = Vec::from_iter(others);
+        generators.insert(0, random);
+        let mut slots = Vec::new();
+        for (journal, random) in self.journals.iter().zip(generators) {
+            let slot = Slot {
+                runner: &self,
+                journal,
+                time: SimulatedClock::epoch().as_nanosecond() as u64,
+                execution: Execution::default(),
+                checksum: Checksum::default(),
+            };
+            let is_first = slots.is_empty();
+            slots.push(slot.run(is_first, &runtime, &script, random).boxed());
+        }
+        let exits = try_join_all(slots).await?;
+        if is_running() {
+            let failure = exits.into_iter().flatten().next();
+            runtime.finish(&self.container_id, failure.unwrap_or(ScriptedExit::Code(0)));
+        }
+        Ok(())
+    }
+
+    /// Takes `count` items, and returns the position of the first if there is one.
+    fn take(&self, count: usize) -> Option<usize> {
+        let mut next = self.next.lock();
+        *next += count;
+        Some(*next - count).filter(|position| *position < self.indexes.len())
+    }
+}
+
+impl Slot<'_> {
+    /// Returns the container's exit if an item has failed.
+    async fn run(
+        mut self,
+        is_first: bool,
+        runtime: &ScriptedRuntime,
+        script: &ContainerScript,
+        mut random: Random,
+    ) -> io::Result<Option<ScriptedExit>> {
+        let runner = self.runner;
+        let is_running = || runtime.running().contains(&runner.container_id);
         self.journal.seek(SeekFrom::Start(FIRST_FRAME))?;
-        let mut exit = ScriptedExit::Code(0);
-        let mut slice_left = self.plan.time_slice.unwrap_or(Duration::MAX);
-        for index in std::mem::take(&mut self.indexes) {
-            self.start_item(index)?;
+        let mut exit = None;
+        let mut slice_left = runner.plan.time_slice.unwrap_or(Duration::MAX);
+        let mut first = is_first.then_some(0);
+        while let Some(position) = first.take().or_else(|| runner.take(1)) {
+            self.start_item(position)?;
             let run_time = Duration::from_millis(random.pick(&script.run_times_ms));
             tokio::time::sleep(run_time.min(slice_left)).await;
             if run_time > slice_left && is_running() {
-                self.append(&Frame::Release)?;
+                if let Some(position) = runner.take(runner.indexes.len()) {
+                    self.append(&Frame::Release { position: Some(position as u32) })?;
+                }
                 tokio::time::sleep(run_time.saturating_sub(slice_left)).await;
             }
             slice_left = slice_left.saturating_sub(run_time);
             self.time += run_time.as_nanos() as u64;
             if !is_running() {
-                return Ok(());
+                return Ok(None);
             }
             let has_failed = random.chance(script.failures_per_thousand);
-            if has_failed && random.chance(OUT_OF_MEMORY_RATE) {
-                exit = ScriptedExit::OutOfMemory;
+            if has_failed && random.chance(OUT_OF_MEMORY_RATE) && runner.journals.len() == 1 {
+                exit = Some(ScriptedExit::OutOfMemory);
                 break;
             } else if has_failed {
-                exit = ScriptedExit::Code(1);
+                exit = Some(ScriptedExit::Code(1));
             }
             self.finish_item(has_failed.into())?;
             if slice_left.is_zero() {
@@ -120,25 +173,26 @@ impl SimulatedRunner {
             }
         }
         self.append(&Frame::End)?;
-        runtime.finish(&container_id, exit);
-        Ok(())
+        Ok(exit)
     }
 
-    fn start_item(&mut self, index: u32) -> io::Result<()> {
-        self.execution = Execution { pod_uid: self.pod_uid.clone(), index, ..Execution::default() };
+    fn start_item(&mut self, position: usize) -> io::Result<()> {
+        let index = self.runner.indexes[position];
+        self.execution =
+            Execution { pod_uid: self.runner.pod_uid.clone(), index, ..Execution::default() };
         self.checksum = Checksum::default();
-        self.append(&Frame::Start { time: self.time })?;
-        let name = format!("item {index} of Pod {}", self.pod_uid);
+        self.append(&Frame::Start { time: self.time, position: Some(position as u32) })?;
+        let name = format!("item {index} of Pod {}", self.runner.pod_uid);
         let mut random = Random::new(0, &name, 0);
         self.print(Stream::Stdout, format!("{name}\n").into_bytes())?;
         if random.chance(STDERR_RATE) {
             self.print(Stream::Stderr, format!("warning from {name}\n").into_bytes())?;
         }
-        if self.plan.awaits_records && random.chance(LARGE_OUTPUT_RATE) {
+        if self.runner.plan.awaits_records && random.chance(LARGE_OUTPUT_RATE) {
             let noise = (0..LARGE_OUTPUT_BYTES).map(|_| random.next() as u8).collect();
             self.print(Stream::Stdout, noise)?;
         }
-        self.ledger.record(&self.execution);
+        self.runner.ledger.record(&self.execution);
         Ok(())
     }
 
@@ -146,7 +200,7 @@ impl SimulatedRunner {
         // No reader may add the missing newline.
         self.print(Stream::Stdout, format!("exit {code};").into_bytes())?;
         self.execution.has_succeeded = code == 0;
-        self.ledger.record(&self.execution);
+        self.runner.ledger.record(&self.execution);
         let exit = ItemExit { code, checksum: self.checksum, ..ItemExit::default() };
         self.append(&Frame::Exit { time: self.time, exit })
     }
@@ -161,6 +215,7 @@ impl SimulatedRunner {
     }
 
     fn append(&self, frame: &Frame) -> io::Result<()> {
-        (&self.journal).write_all(&frame.encode())
+        let mut journal = self.journal;
+        journal.write_all(&frame.encode())
     }
 }

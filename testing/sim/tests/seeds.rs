@@ -71,6 +71,12 @@ fn batch_seeds_uphold_all_invariants() {
     assert!(succeeded > 60 && failed > 12, "only {succeeded} items succeeded and {failed} failed");
 }
 
+#[test]
+fn command_seeds_uphold_all_invariants() {
+    let reports = check_invariants((1001..).step_by(20).take(16));
+    assert!(reports.iter().any(|report| report.max_running_items > 1));
+}
+
 /// Two runs of a seed produce the same journal, including every revision, value, fault and
 /// timestamp.
 #[test]

@@ -33,6 +33,7 @@ mod resume;
 mod resume_property;
 mod schedules;
 mod shutdown;
+mod slots;
 mod sources;
 mod steering;
 mod stopping;

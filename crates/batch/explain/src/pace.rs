@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_batch_api::{
     history::JobRecord,
-    items::{ItemIndexes, batch::Progress, steering::list_cancelled},
+    items::{ItemIndexes, batch::slots, steering::list_cancelled},
 };
 
 /// The progress of a sweep during a period that lasts until now.
@@ -76,10 +76,11 @@ pub fn find_start(job: &Job, record: Option<&JobRecord>) -> Option<Timestamp> {
     }
 }
 
-/// Returns when the current item of a running Pod began.
-pub(crate) fn find_item_start(pod: &Pod) -> Option<Timestamp> {
-    let earlier_items = Progress::from_pod(pod).unwrap_or_default().elapsed;
-    pod.status.as_ref()?.start_time.as_ref()?.0.checked_add(earlier_items).ok()
+/// Returns when the current items of a running Pod began.
+pub(crate) fn list_item_starts(pod: &Pod) -> Vec<Timestamp> {
+    let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+    let start = start.and_then(|time| time.0.checked_add(slots::estimate_start_delay(pod)).ok());
+    start.map(|time| vec![time; slots::count_occupied(pod)]).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
 
 fn describe_end(snapshot: &JobSnapshot) -> Option<String> {
     let running = snapshot.pods.iter().filter(|pod| phase(pod) == "Running");
-    let running = Vec::from_iter(running.filter_map(pace::find_item_start));
+    let running = Vec::from_iter(running.flat_map(pace::list_item_starts));
     let start = pace::find_start(&snapshot.job, snapshot.record.as_ref())?;
     let seconds =
         Pace::measure(&snapshot.job, start, &running, snapshot.now)?.estimate_seconds()?;
@@ -92,20 +92,11 @@ fn describe_end(snapshot: &JobSnapshot) -> Option<String> {
 fn note_running_items(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let parameters = Parameters::from_job(&snapshot.job);
     let running = snapshot.pods.iter().filter(|pod| phase(pod) == "Running");
-    let mut items = Vec::from_iter(running.filter_map(|pod| match PodItems::from_pod(pod) {
-        Some(PodItems { assignment, progress, .. }) => {
-            let index = progress.find_interrupted(&assignment.indexes)?;
-            let item = assignment.items().find(|item| item.index == index)?;
-            Some((index, item.input.map(str::to_owned)))
-        }
-        None => {
-            let main = find_main_container(pod)?;
-            let status = container_statuses(pod).find(|status| status.name == main.name);
-            let exit = status.and_then(|status| status.state.as_ref()?.terminated.as_ref());
-            let attempt = identify_pod(pod);
-            Some((attempt.index.filter(|_| exit.is_none())?, attempt.input))
-        }
-    }));
+    let attempts = running.flat_map(|pod| match PodItems::from_pod(pod) {
+        Some(batch) => batch.build_current(&identify_pod(pod)),
+        None => vec![identify_pod(pod)],
+    });
+    let mut items = Vec::from_iter(attempts.filter_map(|one| Some((one.index?, one.input))));
     items.sort();
     let labels = Vec::from_iter(items.into_iter().map(|(index, input)| {
         format_item(&FailedItem { index, input: input.map(|line| parameters.describe(&line)) })

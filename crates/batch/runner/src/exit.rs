@@ -35,6 +35,15 @@ pub struct ItemExit {
 }
 
 impl ItemExit {
+    /// Describes an error that has ended the runner.
+    pub(crate) fn from_error(error: &std::io::Error) -> Self {
+        let cause = match piecework_runtime::full_disk::is_out_of_space(error) {
+            true => ExitCause::DiskFull,
+            false => ExitCause::RunnerFailed,
+        };
+        Self { cause, code: 1, message: error.to_string(), ..Self::default() }
+    }
+
     /// Adds an incident. If the item has already failed, that remains the cause. The first line of
     /// the message explains the cause.
     pub(crate) fn add(&mut self, incident: &Incident) {

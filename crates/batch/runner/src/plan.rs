@@ -29,8 +29,10 @@ pub const WITHHELD_PREFIX: &str = "PIECEWORK_ITEM_";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Plan {
-    /// In the order in which they run. Empty if the command runs once, without a batch.
+    /// In the order in which they start. Empty if the command runs once, without a batch.
     pub items: Vec<PlannedItem>,
+    /// How many items run at once, if that is more than one. Such a plan has no files.
+    pub slots: usize,
     /// This text, followed by `n` and a semicolon, refers to an item's `n`th value.
     pub reference_prefix: String,
     /// If set, the character with this code plus `n` stands for the byte `n`, from 128 to 255.

@@ -12,7 +12,7 @@ use nix::sys::{
     signal::SigSet,
     stat::{Mode, umask},
 };
-use piecework_runtime::{HostProcess, full_disk, host::cgroup::allocation::SharedOomCounter};
+use piecework_runtime::host::cgroup::allocation::SharedOomCounter;
 use piecework_snapshot::{named_files, relocation};
 
 use crate::{
@@ -20,10 +20,11 @@ use crate::{
     control::{CONTROL_FILE, ControlReader},
     disk_blame::DiskBlame,
     exit::{ExitCause, ItemExit, TIMEOUT_MESSAGE},
-    journal::{Frame, JOURNAL_FILE, JournalWriter},
+    journal::{Frame, JournalWriter, format_name},
     output::ItemPipes,
-    plan::{PLAN_FILE, PLAN_VARIABLE, Plan, PlannedItem},
-    supervisor::Supervisor,
+    plan::{PLAN_FILE, PLAN_VARIABLE, Plan},
+    slots,
+    supervisor::{Shared, Supervisor},
     terminal,
     work_directory::WorkDirectory,
 };
@@ -60,34 +61,65 @@ pub fn run(command: &[OsString]) -> io::Result<u8> {
         terminal::release(plan.awaits_client)?;
     }
     let message = TerminationMessage::open(&files, plan.termination_message_path.as_deref());
-    run_plan(command, &plan, &files, message.as_ref()).inspect_err(|error| {
-        let cause = match full_disk::is_out_of_space(error) {
-            true => ExitCause::DiskFull,
-            false => ExitCause::RunnerFailed,
-        };
-        // The file is in memory, so a full disk does not affect it.
-        if let Some(file) = &message {
-            file.take();
-            let _ = file.write(&cause.encode(&error.to_string()));
-        }
-    })
+    let result = run_plan(command, &plan, &files, message.as_ref());
+    let exit = result.as_ref().map_or_else(ItemExit::from_error, Clone::clone);
+    if let Some(file) =
+        message.filter(|_| exit.cause != ExitCause::Exited || !exit.message.is_empty())
+    {
+        // The file is in memory, so a full disk does not affect it. A missing explanation must not
+        // make a finished item run again.
+        file.take();
+        let _ = file.write(&exit.cause.encode(&exit.message));
+    }
+    result.map(|exit| exit.code)
 }
 
+/// What each slot starts with.
+struct Runner<'a> {
+    command: &'a [OsString],
+    plan: &'a Plan,
+    files: &'a PassedFiles,
+    shared: Shared,
+    /// Set if an OOM kill in the container can only concern the running item.
+    oom_kills: Option<OomCounter>,
+    shared_oom: Option<SharedOomCounter>,
+}
+
+/// Returns the exit of the container.
 fn run_plan(
     command: &[OsString],
     plan: &Plan,
     files: &PassedFiles,
     message: Option<&TerminationMessage>,
-) -> io::Result<u8> {
+) -> io::Result<ItemExit> {
+    let oom_kills = OomCounter::open(files).filter(|_| plan.slots <= 1);
+    // For a single item, the shim detects OOM kills in a shared cgroup.
+    let shares_cgroup = !plan.items.is_empty() && oom_kills.is_none();
+    let shared_oom = shares_cgroup.then(SharedOomCounter::open).flatten();
+    let shared = Shared::new(plan, files)?;
+    let runner = Runner { command, plan, files, shared, oom_kills, shared_oom };
+    match plan.slots {
+        0 | 1 => run_slot(&runner, 0, message),
+        // Only host processes have slots, and their items cannot write a termination message.
+        _ => slots::run(plan, &runner.shared.queue, |slot| run_slot(&runner, slot, None)),
+    }
+}
+
+fn run_slot(
+    runner: &Runner<'_>,
+    slot: usize,
+    message: Option<&TerminationMessage>,
+) -> io::Result<ItemExit> {
+    let Runner { command, plan, files, .. } = *runner;
     let directory =
         plan.files.as_ref().map(|planned| WorkDirectory::open(planned, &plan.relocation, files));
     let control = plan.has_control.then(|| ControlReader::open(&files.locate(CONTROL_FILE)));
     let control = control.transpose()?.unwrap_or_default();
-    let members = files.find(HostProcess::PROCESSES_FILE);
-    let mut supervisor = Supervisor::new(plan, command, directory.transpose()?, control, members)?;
-    let journal = plan.has_journal.then(|| JournalWriter::open(&files.locate(JOURNAL_FILE)));
+    let mut supervisor =
+        Supervisor::new(plan, command, directory.transpose()?, control, &runner.shared)?;
+    let journal = plan.has_journal.then(|| JournalWriter::open(&files.locate(&format_name(slot))));
     let mut journal = journal.transpose()?;
-    let mut exit = run_items(&mut supervisor, plan, files, message, &mut journal)?;
+    let mut exit = run_items(runner, slot, &mut supervisor, message, &mut journal)?;
     if supervisor.is_terminated() && exit.cause.is_own_exit() {
         // Tell the agent about the stop. It may not have sent the signal itself, because Slurm
         // signals every process of a job at once.
@@ -100,35 +132,29 @@ fn run_plan(
     if let Some(journal) = &mut journal {
         journal.append(&Frame::End)?;
     }
-    if let Some(file) =
-        message.filter(|_| exit.cause != ExitCause::Exited || !exit.message.is_empty())
-    {
-        // A missing explanation must not make a finished item run again.
-        let _ = file.write(&exit.cause.encode(&exit.message));
-    }
-    Ok(exit.code)
+    Ok(exit)
 }
 
-/// Returns the exit of the container.
 fn run_items(
+    runner: &Runner<'_>,
+    slot: usize,
     supervisor: &mut Supervisor<'_>,
-    plan: &Plan,
-    files: &PassedFiles,
     message: Option<&TerminationMessage>,
     journal: &mut Option<JournalWriter>,
 ) -> io::Result<ItemExit> {
+    let Runner { plan, files, .. } = *runner;
+    let queue = &runner.shared.queue;
     let logs: [File; 2] = [
         io::stdout().as_fd().try_clone_to_owned()?.into(),
         io::stderr().as_fd().try_clone_to_owned()?.into(),
     ];
     let is_batch = !plan.items.is_empty();
-    let oom_kills = OomCounter::open(files);
-    // For a single item, the shim detects OOM kills in a shared cgroup.
-    let mut shared_oom = (is_batch && oom_kills.is_none()).then(SharedOomCounter::open).flatten();
+    let mut shared_oom = runner.shared_oom.clone();
     let leftover_memory = LeftoverMemory::open(files);
     let mut failures = 0;
     let mut summary = ItemExit::default();
-    for position in 0..plan.items.len().max(1) {
+    let mut first = (slot == 0).then_some(0);
+    while first.is_some() || !queue.is_empty()? {
         if plan.awaits_records {
             journal.iter_mut().for_each(JournalWriter::wait_for_acknowledgement);
         }
@@ -137,17 +163,18 @@ fn run_items(
         }
         // Even a draining batch runs one item. Without any result, it would look like a Pod that
         // cannot start.
-        if supervisor.read_control()?.is_draining && position > 0 {
+        if supervisor.read_control()?.is_draining && first.is_none() {
             break;
         }
-        let item = plan.items.get(position);
+        let next = if first.is_some() { first.take() } else { queue.take()? };
+        let Some(position) = next else { break };
         let blame = DiskBlame::begin(plan, files.is_in_container());
         let mut exit = match journal {
-            Some(journal) => capture_item(supervisor, plan, item, journal, &logs)?,
-            None => supervisor.run_item(item, None)?,
+            Some(journal) => capture_item(supervisor, plan, position, journal, &logs)?,
+            None => supervisor.run_item(plan.items.get(position), None)?,
         };
         let is_cut_short = (supervisor.is_stopping() && exit.cause.is_own_exit())
-            || oom_kills.as_ref().is_some_and(OomCounter::has_increased);
+            || runner.oom_kills.as_ref().is_some_and(OomCounter::has_increased);
         let code = exit.code.max(u8::from(!exit.has_succeeded()));
         if is_batch && is_cut_short {
             return Ok(ItemExit { code, ..ItemExit::default() });
@@ -181,6 +208,10 @@ fn run_items(
             break;
         }
     }
+    // What ends one slot keeps the others from starting items too.
+    if let Some(journal) = journal.as_mut().filter(|_| plan.slots > 1) {
+        queue.release(journal)?;
+    }
     Ok(ItemExit { code: u8::from(failures > 0), ..summary })
 }
 
@@ -188,7 +219,7 @@ fn run_items(
 fn capture_item(
     supervisor: &mut Supervisor<'_>,
     plan: &Plan,
-    item: Option<&PlannedItem>,
+    position: usize,
     journal: &mut JournalWriter,
     logs: &[File; 2],
 ) -> io::Result<ItemExit> {
@@ -200,10 +231,10 @@ fn capture_item(
         }
         Ok(())
     };
-    journal.record_start()?;
+    journal.record_start(position)?;
     let pipes = ItemPipes::new(journal, plan.copies_to_log.then_some(logs))?;
     redirect(pipes.writers())?;
-    let exit = supervisor.run_item(item, Some(pipes));
+    let exit = supervisor.run_item(plan.items.get(position), Some(pipes));
     redirect(logs.each_ref().map(File::as_fd))?;
     exit
 }

@@ -6,22 +6,18 @@ use std::{
     ffi::OsString,
     io::{self, Write},
     os::fd::{AsFd, AsRawFd},
-    path::PathBuf,
     time::Duration,
 };
 
-use libc::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGSTOP, SIGTERM, SIGTSTP};
-use nix::sys::{
-    resource::{UsageWho, getrusage},
-    signal::SigSet,
-    signalfd::{SfdFlags, SignalFd},
-};
+use libc::{SIGHUP, SIGKILL, SIGSTOP, SIGTERM};
+use nix::sys::resource::{UsageWho, getrusage};
 use piecework_logs::Stream;
 use piecework_runtime::{
     HostProcess, full_disk,
     host::{
-        peak_memory::MemorySampler,
-        process_tree::{kill_descendants, list_own_descendants},
+        descendants::DescendantFinder,
+        peak_memory::{self, MemorySampler},
+        process_tree::kill_descendants,
     },
 };
 use piecework_snapshot::named_files::FileWatcher;
@@ -33,13 +29,16 @@ use rustix::{
 
 use crate::{
     command::{CommandTemplate, StartError},
+    container_files::PassedFiles,
     control::{self, Control, ControlReader},
     exit::{ExitCause, Incident, ItemExit},
-    journal::{Frame, MAX_OUTPUT_BYTES},
+    journal::MAX_OUTPUT_BYTES,
     leftovers,
     moved_files::CallerFiles,
     output::ItemPipes,
     plan::{Plan, PlannedItem},
+    queue::ItemQueue,
+    signals::Signals,
     stray_files::ParentSnapshot,
     sys,
     work_directory::WorkDirectory,
@@ -56,6 +55,27 @@ const RESCUE_TIME: Duration = Duration::from_millis(500);
 /// How long the runner waits for a SIGTERM that may have reached its item first.
 const LATE_SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// What the supervisors of all slots use together.
+pub struct Shared {
+    pub queue: ItemQueue,
+    /// Finds the processes that an item has now.
+    current: DescendantFinder,
+    /// Finds those that it had a moment ago, which is enough for a sample of its memory.
+    recent: DescendantFinder,
+}
+
+impl Shared {
+    pub fn new(plan: &Plan, files: &PassedFiles) -> io::Result<Self> {
+        let share = |max_age| (plan.slots > 1).then_some(max_age);
+        let members = files.find(HostProcess::PROCESSES_FILE);
+        Ok(Self {
+            queue: ItemQueue::new(plan)?,
+            current: DescendantFinder::new(None, share(Duration::ZERO))?,
+            recent: DescendantFinder::new(members, share(peak_memory::MIN_PERIOD))?,
+        })
+    }
+}
+
 /// Starts items and waits for all of their processes.
 pub struct Supervisor<'a> {
     plan: &'a Plan,
@@ -64,21 +84,12 @@ pub struct Supervisor<'a> {
     caller_files: Option<CallerFiles<'a>>,
     work_directory: Option<WorkDirectory<'a>>,
     watcher: Option<FileWatcher>,
-    /// The `cgroup.procs` file of a host process that has a cgroup.
-    cgroup_members: Option<PathBuf>,
+    shared: &'a Shared,
     /// Whether an item has run since the working directory was reset.
     is_directory_used: bool,
     /// The end of the plan's time slice, until the release has been recorded.
     release_at: Option<Duration>,
-    signals: SignalFd,
-    /// The signal with which the container was told to stop.
-    stop_signal: Option<i32>,
-    /// Set by SIGTERM or SIGINT, whatever follows. systemd sends SIGHUP next.
-    is_terminated: bool,
-    /// Set between Ctrl-Z and SIGCONT.
-    is_paused: bool,
-    /// Set by a SIGCONT without a pause, which Slurm sends to all processes before SIGTERM.
-    expects_stop: bool,
+    signals: Signals<'a>,
     /// Whether a process remains that only the container's exit can end.
     has_leftovers: bool,
 }
@@ -111,13 +122,11 @@ impl<'a> Supervisor<'a> {
         command: &[OsString],
         mut work_directory: Option<WorkDirectory<'a>>,
         control: ControlReader,
-        cgroup_members: Option<PathBuf>,
+        shared: &'a Shared,
     ) -> io::Result<Self> {
         // Copy the upload before the first item starts. Otherwise the copy would count as part of
         // that item's duration, and later batches would be made too small.
         work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
-        let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
-        let signals = SignalFd::with_flags(&SigSet::all(), flags)?;
         let command = CommandTemplate::capture(command);
         Ok(Self {
             plan,
@@ -126,26 +135,22 @@ impl<'a> Supervisor<'a> {
             caller_files: plan.caller_directory.as_deref().map(CallerFiles::new),
             work_directory,
             watcher: (!plan.watched.is_empty()).then(|| FileWatcher::new(plan.watched.clone())),
-            cgroup_members,
+            shared,
             is_directory_used: false,
             release_at: plan.time_slice.and_then(compute_deadline),
-            signals,
-            stop_signal: None,
-            is_terminated: false,
-            is_paused: false,
-            expects_stop: false,
+            signals: Signals::open(plan)?,
             has_leftovers: false,
         })
     }
 
     /// Returns whether the container has been told to stop.
     pub fn is_stopping(&self) -> bool {
-        self.stop_signal.is_some()
+        self.signals.stop_signal.is_some()
     }
 
     /// Returns whether a command has been told to stop by something other than its terminal.
     pub fn is_terminated(&self) -> bool {
-        self.plan.is_command && self.is_terminated
+        self.plan.is_command && self.signals.is_terminated
     }
 
     /// Returns whether the batch has used up its time slice, as it always has after a release.
@@ -223,16 +228,15 @@ impl<'a> Supervisor<'a> {
             }
         };
         let timed_since = Some(read_monotonic_clock());
-        let memory = MemorySampler::for_descendants(self.cgroup_members.clone());
-        let mut tree = ProcessTree { leader, index, timed_since, memory, ..ProcessTree::default() };
-        if self.is_paused {
+        let mut tree = ProcessTree { leader, index, timed_since, ..ProcessTree::default() };
+        if self.signals.is_paused {
             self.send_signal(&tree, SIGSTOP);
         }
         while self.advance(&mut tree, pipes.as_ref())? {
             let Some(pipes) = &mut pipes else { continue };
             pipes.copy()?;
             if take_if_due(&mut self.release_at) {
-                pipes.journal.append(&Frame::Release)?;
+                self.shared.queue.release(pipes.journal)?;
             }
             let waited = pipes.journal.take_waiting_time();
             for deadline in [&mut tree.timed_since, &mut tree.stop_leftovers_at] {
@@ -256,7 +260,7 @@ impl<'a> Supervisor<'a> {
         let rescue = parents.and_then(|before| before.rescue(&moved.unwrap_or_default()));
         // If the shim has died, the agent considers the item lost and would not answer a request to
         // store its files.
-        let is_orphaned = self.stop_signal == Some(HostProcess::ORPHANED_SIGNAL as i32);
+        let is_orphaned = self.signals.stop_signal == Some(HostProcess::ORPHANED_SIGNAL as i32);
         let uncollected = match &mut self.work_directory {
             Some(directory) if !is_orphaned => {
                 directory.collect(&mut exit, &self.command.list_relocated(self.plan, item))?
@@ -297,12 +301,14 @@ impl<'a> Supervisor<'a> {
         let Plan { grace_period, is_command, .. } = *self.plan;
         self.wait_for_event(tree, pipes)?;
         // SIGCHLD must be consumed before reaping, or an exit in between would wake nothing.
-        while let Some(signal) = self.receive_signal()? {
+        while let Some(signal) = self.signals.receive()? {
             match signal {
                 _ if is_command && signal == HostProcess::ORPHANED_SIGNAL as i32 => {
                     return Ok(false);
                 }
-                _ if self.stop_signal == Some(signal) && self.plan.caller_directory.is_some() => {
+                _ if self.signals.stop_signal == Some(signal)
+                    && self.plan.caller_directory.is_some() =>
+                {
                     tree.kill_at = compute_deadline(grace_period.saturating_sub(RESCUE_TIME));
                 }
                 // After a hangup of the terminal, the agent does not follow up with SIGKILL.
@@ -318,8 +324,8 @@ impl<'a> Supervisor<'a> {
         if was_running && tree.exit_code.is_some() {
             tree.stop_leftovers_at = compute_deadline(grace_period);
             // A script's background processes ignore SIGINT, and would only delay the stop.
-            for process in self.stop_signal.iter().flat_map(|signal| {
-                list_own_descendants().into_iter().filter(|process| process.ignores(*signal))
+            for process in self.signals.stop_signal.iter().flat_map(|signal| {
+                self.shared.current.list().into_iter().filter(|process| process.ignores(*signal))
             }) {
                 sys::send_signal(process.pid, SIGTERM);
             }
@@ -334,7 +340,7 @@ impl<'a> Supervisor<'a> {
         if take_if_due(&mut tree.stop_leftovers_at) {
             let outputs = pipes.map_or([1, 2], |pipes| pipes.writers().map(|fd| fd.as_raw_fd()));
             tree.incident = Some(leftovers::describe(
-                &list_own_descendants(),
+                &self.shared.current.list(),
                 tree.leader,
                 outputs,
                 grace_period,
@@ -354,8 +360,8 @@ impl<'a> Supervisor<'a> {
     /// Waits briefly for a stop signal if the item seems to have ended from one. Slurm and systemd
     /// signal processes one by one, and may reach the item before the runner.
     fn receive_late_stop(&mut self, exit_code: u8) -> io::Result<()> {
-        while self.receive_signal()?.is_some() {}
-        let is_likely = std::mem::take(&mut self.expects_stop)
+        while self.signals.receive()?.is_some() {}
+        let is_likely = std::mem::take(&mut self.signals.expects_stop)
             || exit_code == ABNORMAL_EXIT_CODE + SIGTERM as u8;
         let deadline = read_monotonic_clock() + LATE_SIGNAL_TIMEOUT;
         while is_likely
@@ -369,9 +375,8 @@ impl<'a> Supervisor<'a> {
 
     /// Takes note of the signals that arrive while no item runs.
     fn wait_for_signals(&mut self, timeout: Duration) -> io::Result<()> {
-        let mut source = [PollFd::new(&self.signals, PollFlags::IN)];
-        let _ = poll(&mut source, timeout.try_into().ok().as_ref());
-        while self.receive_signal()?.is_some() {}
+        self.signals.wait(timeout);
+        while self.signals.receive()?.is_some() {}
         Ok(())
     }
 
@@ -399,8 +404,9 @@ impl<'a> Supervisor<'a> {
         pipes: Option<&ItemPipes<'_>>,
     ) -> io::Result<()> {
         // Outside a batch, the shim measures the item.
-        let sample_at =
-            self.plan.items.first().and_then(|_| compute_deadline(tree.memory.sample_if_due()));
+        let sample_at = self.plan.items.first().and_then(|_| {
+            compute_deadline(tree.memory.sample_listed_if_due(|| self.shared.recent.list()))
+        });
         let timeout_at = self.compute_timeout(tree);
         let poll_at = compute_deadline(control::POLL_PERIOD).filter(|_| self.control.is_open());
         let deadline = [timeout_at, poll_at, tree.stop_leftovers_at, tree.kill_at, sample_at]
@@ -410,7 +416,8 @@ impl<'a> Supervisor<'a> {
             .min();
         let timeout = deadline
             .and_then(|deadline| deadline.saturating_sub(read_monotonic_clock()).try_into().ok());
-        let sources = pipes.into_iter().flat_map(ItemPipes::readers).chain([self.signals.as_fd()]);
+        let sources =
+            pipes.into_iter().flat_map(ItemPipes::readers).chain([self.signals.source.as_fd()]);
         match poll(
             &mut Vec::from_iter(sources.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))),
             timeout.as_ref(),
@@ -420,49 +427,18 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Returns the next pending signal that is meant for the item.
-    fn receive_signal(&mut self) -> io::Result<Option<i32>> {
-        while let Some(info) = self.signals.read_signal()? {
-            let signal = match info.ssi_signo as i32 {
-                // An item has no shell in its session, so the kernel would discard SIGTSTP.
-                SIGTSTP if self.plan.is_command => SIGSTOP,
-                signal => signal,
-            };
-            let terminates = matches!(signal, SIGTERM | SIGINT);
-            let is_sender = |pid: i32| pid.cast_unsigned() == info.ssi_pid;
-            if terminates
-                && self.plan.is_command
-                && list_own_descendants().iter().any(|process| is_sender(process.pid))
-            {
-                // The item sent this signal itself. Treating it as an interruption would run the
-                // item again and again, without using a retry.
-                continue;
-            }
-            self.is_terminated |= terminates;
-            self.expects_stop |= signal == SIGCONT && !self.is_paused;
-            self.is_paused = signal == SIGSTOP || (self.is_paused && signal != SIGCONT);
-            let stops_command =
-                [SIGINT, SIGHUP, HostProcess::ORPHANED_SIGNAL as i32].contains(&signal);
-            if [SIGTERM, self.plan.stop_signal].contains(&signal)
-                || (self.plan.is_command && stops_command)
-            {
-                self.stop_signal = Some(signal);
-            }
-            if !matches!(signal, SIGCHLD | SIGPIPE) {
-                return Ok(Some(signal));
-            }
-        }
-        Ok(None)
-    }
-
     /// Signals each process of a command once, but only the first process of a container.
     fn send_signal(&self, tree: &ProcessTree, signal: i32) {
         if !self.plan.is_command {
             sys::send_signal(tree.leader, signal);
             return;
         }
-        let (members, others): (Vec<_>, Vec<_>) =
-            list_own_descendants().into_iter().partition(|process| process.group == tree.leader);
+        let (members, others): (Vec<_>, Vec<_>) = self
+            .shared
+            .current
+            .list()
+            .into_iter()
+            .partition(|process| process.group == tree.leader);
         // A signal to the group also reaches a process that is being forked.
         if tree.exit_code.is_none() || !members.is_empty() {
             sys::send_signal(-tree.leader, signal);

@@ -63,6 +63,8 @@ pub const MAX_UNWRITTEN_REPORTS: usize = 50_000;
 pub const MAX_SPOOL_MEMORY_BYTES: u64 = 32 << 20;
 /// The pause between two reads of a runner's journal, each of which may update the Pod's status.
 pub const BATCH_POLL_PERIOD: Duration = Duration::from_millis(250);
+/// Replaces [`BATCH_POLL_PERIOD`] while several slots are busy. Only a read shows that one is free.
+pub const SHARED_BATCH_POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Replaces [`BATCH_POLL_PERIOD`] after a read that found nothing new.
 pub const IDLE_BATCH_POLL_PERIOD: Duration = Duration::from_secs(1);
 /// How long a command's result waits before an Event says why.

@@ -106,6 +106,11 @@ impl Audit {
             let details = format!("Pod {name} went from {old:?} to {new:?}");
             return fail_invariant("a batch never takes back a released item", details);
         }
+        if new.running.len() as i64 > count_slots(pod) {
+            let details = format!("Pod {name} has {new:?}");
+            return fail_invariant("a batch runs at most one item in each slot", details);
+        }
+        self.max_running_items = self.max_running_items.max(new.running.len());
         let Some(job_uid) = owner_job_uid(pod) else { return Ok(()) };
         let Some(job) = self.find_job(job_uid) else { return Ok(()) };
         let results = ItemResults::read(job, pod);
@@ -204,6 +209,17 @@ pub fn has_batches(job: &Value) -> bool {
 /// Returns whether the Pod runs a batch.
 pub fn is_batch_pod(pod: &Value) -> bool {
     pod["metadata"]["annotations"]["piecework.dev/batch-indexes"].is_string()
+}
+
+/// Returns how much of its Job's parallelism an unfinished Pod takes.
+pub fn count_slots(pod: &Value) -> i64 {
+    let annotations = &pod["metadata"]["annotations"];
+    let slots = as_str(&annotations["piecework.dev/batch-slots"]).parse().unwrap_or(1);
+    let BatchProgress { succeeded, failed, released, .. } = BatchProgress::read(pod);
+    let left = parse_indexes(&annotations["piecework.dev/batch-indexes"])
+        .into_iter()
+        .filter(|item| ![&succeeded, &failed, &released].iter().any(|set| set.contains(item)));
+    (left.count() as i64).clamp(1, slots)
 }
 
 /// Returns the counted failures of the items that have not succeeded, by completion position.

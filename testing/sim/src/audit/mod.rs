@@ -90,6 +90,8 @@ pub struct Audit {
     requested_deletions: BTreeSet<String>,
     /// How many Pods may exceed parallelism, for example because of lost responses.
     pub allowed_extra_pods: i64,
+    /// The most items that one Pod has reported as running.
+    pub max_running_items: usize,
     /// Writes to workloads and Job-owned Pods since the caller last reset this counter.
     pub write_count: u64,
 }

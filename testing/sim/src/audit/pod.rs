@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{
     Audit, Violation,
-    batches::is_batch_pod,
+    batches::{count_slots, is_batch_pod},
     fail_invariant,
     job::is_externally_managed,
     job_policies::is_oom_retry,
@@ -46,6 +46,8 @@ pub struct PodRecord {
     /// The store revision at which the Pod was created.
     pub created: u64,
     pub phase: String,
+    /// How much of its Job's parallelism it takes.
+    pub slots: i64,
     /// Whether the Pod has the tracking finalizer.
     pub tracked: bool,
     /// Whether the Pod has ever had a deletion timestamp.
@@ -130,6 +132,7 @@ impl Audit {
         }
         record.controlled = owner_job_uid(newest).is_some();
         record.index = completion_index(newest);
+        record.slots = count_slots(newest);
         record.phase = phase(newest).to_owned();
         record.was_deleting |= is_deleting(newest);
         record.tracked = after.is_some_and(is_tracked);
@@ -279,15 +282,19 @@ impl Audit {
             .values()
             .filter(|pod| pod.job.as_deref() == Some(job) && pod.controlled && pod.present);
         let includes_terminating = policy::counts_only_terminal_pods(stored);
-        let active = owned
+        // A Pod whose creation was hidden can have had all slots.
+        let is_pinned = stored["spec"]["template"]["spec"]["nodeSelector"].is_object();
+        let hidden_slots = if is_pinned { record.max_parallelism } else { 1 };
+        let active: i64 = owned
             .filter(|pod| {
                 (includes_terminating || !pod.was_deleting)
                     && pod.phase != "Succeeded"
                     && pod.phase != "Failed"
             })
-            .count();
-        let allowed = record.max_parallelism + self.allowed_extra_pods;
-        if active as i64 > allowed {
+            .map(|pod| pod.slots)
+            .sum();
+        let allowed = record.max_parallelism + self.allowed_extra_pods * hidden_slots;
+        if active > allowed {
             return fail_invariant(
                 "active Pods are at most parallelism",
                 format!(
@@ -299,13 +306,13 @@ impl Audit {
         Ok(())
     }
 
-    /// Counts a Job's active Pods in the store.
+    /// Counts the slots of a Job's active Pods in the store.
     pub(super) fn count_active_pods(&self, job: &Value) -> i64 {
         let uid = as_str(&job["metadata"]["uid"]);
         let pods = self.list(super::PODS).filter(|pod| {
             owner_job_uid(pod) == Some(uid) && !is_terminal(pod) && !is_deleting(pod)
         });
-        i64::try_from(pods.count()).unwrap_or(i64::MAX)
+        pods.map(count_slots).sum()
     }
 }
 

@@ -59,6 +59,10 @@ fn convert(mut job: PlannedJob, has_batches: bool, random: &mut Random) -> Plann
     if has_batches {
         annotations["piecework.dev/batch"] = json!(random.pick(&["2", "4", "auto"]));
     }
+    if annotations["piecework.dev/batch"] == "auto" {
+        // Its items then share their Pods.
+        spec["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "node-1"});
+    }
     if has_batches || random.chance(700) {
         spec["completionMode"] = json!("Indexed");
         spec["completions"] = json!(random.between(4, if has_batches { 8 } else { 5 }));

@@ -164,9 +164,11 @@ impl ItemActivity {
     /// Collects the items that are running or have failed attempts.
     pub fn new(snapshot: &JobSnapshot) -> Self {
         let all = ItemIndexes::from_job(&snapshot.job).unwrap_or_default();
-        let find_item = |pod| match Progress::from_pod(pod) {
-            Some(progress) => progress.running,
-            None => all.nth(Position(parse_pod_index(pod, i32::MAX)?)),
+        let find_items = |pod| match Progress::from_pod(pod) {
+            Some(progress) => Vec::from_iter(progress.running.iter()),
+            None => {
+                Vec::from_iter(parse_pod_index(pod, i32::MAX).and_then(|at| all.nth(Position(at))))
+            }
         };
         let groups: Vec<ItemIndexes> =
             snapshot.failures.iter().filter_map(|group| group.all_indexes.parse().ok()).collect();
@@ -174,7 +176,7 @@ impl ItemActivity {
         let failed = groups.iter().flat_map(ItemIndexes::iter).filter(|item| all.contains(*item));
         let running = snapshot.pods.iter().filter(|pod| is_running(pod));
         Self {
-            running: running.filter_map(find_item).collect(),
+            running: running.flat_map(find_items).collect(),
             with_failures: failed.filter(|_| has_retries(&snapshot.job)).collect(),
         }
     }

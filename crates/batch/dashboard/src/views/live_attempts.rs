@@ -3,9 +3,12 @@
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::has_terminated;
 use piecework_batch_api::{
-    attempts::{AttemptPhase, ItemState, PodItems, derive_attempts, is_bystander},
+    attempts::{AttemptPhase, PodItems, derive_attempts, is_bystander},
     history::{Attempt, ContainerRole},
-    items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
+    items::{
+        COMPLETION_INDEX_ANNOTATION, ItemIndexes,
+        batch::{BatchSize, slots},
+    },
 };
 use piecework_client::{
     path::namespace_path,
@@ -144,21 +147,18 @@ fn list_attempts(pod: &Pod) -> Vec<ObservedAttempt> {
         let state = AttemptState::Waiting;
         attempts.extend(unstarted.into_iter().map(|attempt| ObservedAttempt { attempt, state }));
     }
-    if let Some(items) = PodItems::from_pod(pod) {
-        // The container's state describes only its current item. The history has the others.
-        attempts.retain_mut(|ObservedAttempt { attempt, .. }| {
-            if attempt.container == items.container {
-                let current = |state| matches!(state, ItemState::Current).then(|| attempt.clone());
-                let Some(item) = items.build_attempts(current).pop() else { return false };
-                *attempt = item;
-                attempt.started_at = attempt
-                    .started_at
-                    .and_then(|start| start.checked_add(items.progress.elapsed).ok());
-            }
-            true
-        });
-    }
-    attempts
+    let Some(items) = PodItems::from_pod(pod) else { return attempts };
+    // The container's state describes only its current items. The history has the others.
+    let delay = slots::estimate_start_delay(pod);
+    let split = |ObservedAttempt { mut attempt, state }| {
+        if attempt.container != items.container {
+            return vec![ObservedAttempt { attempt, state }];
+        }
+        attempt.started_at = attempt.started_at.and_then(|start| start.checked_add(delay).ok());
+        let current = items.build_current(&attempt).into_iter();
+        current.map(|attempt| ObservedAttempt { attempt, state }).collect()
+    };
+    attempts.into_iter().flat_map(split).collect()
 }
 
 #[cfg(test)]

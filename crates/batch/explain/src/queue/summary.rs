@@ -22,7 +22,7 @@ use super::{
     devices,
     reason::Wait,
 };
-use crate::{pace::find_item_start, scheduling::describe_cordon, startup::has_running_container};
+use crate::{pace::list_item_starts, scheduling::describe_cordon, startup::has_running_container};
 
 /// What a view needs besides the backlog.
 pub struct ClusterObjects<'a> {
@@ -190,7 +190,7 @@ fn count_placed<'a>(
         let placed = by_job.entry((namespace, owner.uid.as_str())).or_default();
         if is_running {
             placed.running += 1;
-            placed.running_since.extend(find_item_start(pod));
+            placed.running_since.extend(list_item_starts(pod));
             placed.deadline =
                 placed.deadline.max(backlog.find_deadline(pod).unwrap_or(Timestamp::MAX));
         } else {

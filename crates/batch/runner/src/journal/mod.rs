@@ -1,9 +1,10 @@
 //! The file through which the runner reports items and their output to the agent (ADR 0065).
 //!
-//! It starts with a few [`Slot`]s, which change in place. [`Frame`]s follow: for each item a start,
-//! its output and its exit, in the plan's order. A frame is its kind (1 byte), the length of its
-//! payload (8), a number (8), the CRC-32 of all other fields (4) and the payload. Integers are
-//! little-endian. The file is not synced, so a power failure can end it at any frame.
+//! Each slot of the runner has one. It starts with a few [`HeaderField`]s, which change in place.
+//! [`Frame`]s follow: for each item a start, its output and its exit, in the plan's order. A frame
+//! is its kind (1 byte), the length of its payload (8), a number (8), the CRC-32 of all other
+//! fields (4) and the payload. Integers are little-endian. The file is not synced, so a power
+//! failure can end it at any frame.
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +24,7 @@ pub use writer::{JournalWriter, MAX_OUTPUT_BYTES};
 
 use crate::exit::ItemExit;
 
-/// The name of the journal.
+/// The name of the first slot's journal.
 pub const JOURNAL_FILE: &str = "frames";
 /// The offset of the first frame.
 pub const FIRST_FRAME: u64 = 32;
@@ -42,9 +43,14 @@ const RELEASE: u8 = 5;
 const EXIT: u8 = 6;
 const END: u8 = 7;
 
+/// Returns the name of a slot's journal.
+pub fn format_name(slot: usize) -> String {
+    if slot == 0 { JOURNAL_FILE.into() } else { format!("{JOURNAL_FILE}.{slot}") }
+}
+
 /// A number at the start of the journal. Writing it needs no free space.
 #[derive(Clone, Copy)]
-pub enum Slot {
+pub enum HeaderField {
     /// How many items the history has acknowledged.
     Acknowledged,
     /// 1 while the runner waits for room.
@@ -59,9 +65,10 @@ pub enum Slot {
 /// An entry of the journal. Times are nanoseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
-    /// The next item starts.
+    /// The item at this position of the plan starts. Without a position, it is the next one.
     Start {
         time: u64,
+        position: Option<u32>,
     },
     Output {
         time: u64,
@@ -72,8 +79,11 @@ pub enum Frame {
     Freed {
         bytes: u64,
     },
-    /// The running item is the last one, so other Pods can take the rest.
-    Release,
+    /// The items from this position on will not start, so other Pods can take them. Without a
+    /// position, they are those after the running item.
+    Release {
+        position: Option<u32>,
+    },
     Exit {
         time: u64,
         exit: ItemExit,
@@ -86,12 +96,17 @@ impl Frame {
     /// Returns the frame as it is stored.
     pub fn encode(&self) -> Vec<u8> {
         let json;
+        let position = match self {
+            Frame::Start { position, .. } | Frame::Release { position } => *position,
+            _ => None,
+        };
+        let position = position.map(u32::to_le_bytes);
         let (kind, number, payload): (u8, u64, &[u8]) = match self {
-            Frame::Start { time } => (START, *time, &[]),
+            Frame::Start { time, .. } => (START, *time, position.as_slice().as_flattened()),
             Frame::Output { time, stream: Stream::Stdout, bytes } => (STDOUT, *time, bytes),
             Frame::Output { time, stream: Stream::Stderr, bytes } => (STDERR, *time, bytes),
             Frame::Freed { bytes } => (FREED, *bytes, &[]),
-            Frame::Release => (RELEASE, 0, &[]),
+            Frame::Release { .. } => (RELEASE, 0, position.as_slice().as_flattened()),
             Frame::Exit { time, exit } => {
                 json = serde_json::to_vec(exit).unwrap_or_default();
                 (EXIT, *time, &json)
@@ -141,18 +156,41 @@ impl Journal {
         if header != encode_header(kind, length, number, &payload) {
             return None;
         }
+        let position = payload.first_chunk().copied().map(u32::from_le_bytes);
         let frame = match kind {
-            START => Frame::Start { time: number },
+            START => Frame::Start { time: number, position },
             STDOUT => Frame::Output { time: number, stream: Stream::Stdout, bytes: payload },
             STDERR => Frame::Output { time: number, stream: Stream::Stderr, bytes: payload },
             FREED => Frame::Freed { bytes: number },
-            RELEASE => Frame::Release,
+            RELEASE => Frame::Release { position },
             EXIT => Frame::Exit { time: number, exit: serde_json::from_slice(&payload).ok()? },
             END => Frame::End,
             _ => return None,
         };
         *offset = start.checked_add(length)?;
         Some(frame)
+    }
+
+    /// Returns the offset at which the item at position `wanted` starts, without reading output.
+    pub fn find_start(&self, wanted: u32) -> Option<u64> {
+        let mut offset = FIRST_FRAME;
+        let mut next = 0;
+        while next <= wanted {
+            let mut header = [0; HEADER_BYTES];
+            self.0.read_exact_at(&mut header, offset).ok()?;
+            if header[0] == START
+                && let Frame::Start { position, .. } = self.read_frame(&mut { offset })?
+            {
+                let position = position.unwrap_or(next);
+                if position == wanted {
+                    return Some(offset);
+                }
+                next = position.checked_add(1)?;
+            }
+            let length = u64::from_le_bytes(*header[1..].first_chunk()?);
+            offset = (offset + HEADER_BYTES as u64).checked_add(length)?;
+        }
+        None
     }
 
     /// Replaces `frames`, which have `bytes` of output, with one frame whose payload is a hole. On
@@ -165,15 +203,15 @@ impl Journal {
         Ok(fallocate(&self.0, flags, start, length)?)
     }
 
-    /// Returns the value of a slot, which is 0 at first.
-    pub fn get(&self, slot: Slot) -> u64 {
+    /// Returns the value of a field, which is 0 at first.
+    pub fn get(&self, field: HeaderField) -> u64 {
         let mut bytes = [0; 8];
-        self.0.read_exact_at(&mut bytes, slot as u64 * 8).map_or(0, |()| u64::from_le_bytes(bytes))
+        self.0.read_exact_at(&mut bytes, field as u64 * 8).map_or(0, |()| u64::from_le_bytes(bytes))
     }
 
-    /// Sets the value of a slot.
-    pub fn set(&self, slot: Slot, value: u64) -> io::Result<()> {
-        self.0.write_all_at(&value.to_le_bytes(), slot as u64 * 8)
+    /// Sets the value of a field.
+    pub fn set(&self, field: HeaderField, value: u64) -> io::Result<()> {
+        self.0.write_all_at(&value.to_le_bytes(), field as u64 * 8)
     }
 
     /// Tells the runner that a consumer is reading, until this handle is closed. The lock that

@@ -20,7 +20,7 @@ fn create() -> (NamedTempFile, JournalWriter, Journal) {
 }
 
 fn run_item(writer: &mut JournalWriter, output: &[u8]) {
-    writer.record_start().unwrap();
+    writer.record_start(0).unwrap();
     writer.record_output(Stream::Stdout, output).unwrap();
     writer.record_exit(&ItemExit::default()).unwrap();
 }
@@ -81,7 +81,7 @@ fn no_item_starts_long_after_an_unacknowledged_one() {
     let later = read_clock(ClockId::Monotonic) + Duration::from_secs(3);
     assert!(!writer.is_too_far_ahead(before));
     for (acknowledged, waits) in [(0, true), (1, true), (2, false)] {
-        journal.set(Slot::Acknowledged, acknowledged).unwrap();
+        journal.set(HeaderField::Acknowledged, acknowledged).unwrap();
         assert_eq!(writer.is_too_far_ahead(later), waits);
     }
 }
@@ -109,4 +109,19 @@ fn a_consumer_counts_until_it_closes_the_journal() {
     assert!(journal.has_consumer());
     drop(consumer);
     assert!(!journal.has_consumer());
+}
+
+#[test]
+fn an_item_is_found_by_its_position_or_else_by_its_turn() {
+    for (positions, found) in [([Some(2), Some(5)], [2, 5]), ([None, None], [0, 1])] {
+        let (_file, mut writer, journal) = create();
+        for position in positions {
+            writer.append(&Frame::Start { time: 0, position }).unwrap();
+            writer.record_output(Stream::Stdout, b"text").unwrap();
+            writer.record_exit(&ItemExit::default()).unwrap();
+        }
+        let starts = (0..9).filter_map(|position| Some((position, journal.find_start(position)?)));
+        let expected = [(found[0], FIRST_FRAME), (found[1], read_all(&journal)[2].1)];
+        assert_eq!(Vec::from_iter(starts), expected);
+    }
 }

@@ -13,7 +13,7 @@ use rustix::{
     time::ClockId,
 };
 
-use super::{FIRST_FRAME, Frame, Journal, MAX_PAYLOAD_BYTES, MIN_CONSUMED_BYTES, Slot};
+use super::{FIRST_FRAME, Frame, HeaderField, Journal, MAX_PAYLOAD_BYTES, MIN_CONSUMED_BYTES};
 use crate::{
     exit::{ItemExit, MAX_MESSAGE_LENGTH},
     sys::read_clock,
@@ -68,16 +68,16 @@ impl JournalWriter {
     }
 
     pub(super) fn is_too_far_ahead(&mut self, now: Duration) -> bool {
-        let count = self.finished.saturating_sub(self.journal.get(Slot::Acknowledged));
+        let count = self.finished.saturating_sub(self.journal.get(HeaderField::Acknowledged));
         self.pending.drain(..self.pending.len().saturating_sub(count as usize));
         self.pending.front().is_some_and(|(time, _)| *time + MAX_UNACKNOWLEDGED_TIME < now)
             || self.pending.iter().map(|(_, bytes)| bytes).sum::<u64>() > MAX_UNACKNOWLEDGED_BYTES
     }
 
-    /// Records that the next item is about to start.
-    pub fn record_start(&mut self) -> io::Result<()> {
+    /// Records that the item at this position of the plan is about to start.
+    pub fn record_start(&mut self, position: usize) -> io::Result<()> {
         self.checksum = Checksum::default();
-        self.append(&Frame::Start { time: read_wall_clock() })?;
+        self.append(&Frame::Start { time: read_wall_clock(), position: Some(position as u32) })?;
         self.waited = Duration::ZERO;
         Ok(())
     }
@@ -129,11 +129,11 @@ impl JournalWriter {
         let mut result = step(&self.journal);
         if is_full(&result) {
             let start = read_clock(ClockId::Monotonic);
-            let _ = self.journal.set(Slot::Waiting, 1);
+            let _ = self.journal.set(HeaderField::Waiting, 1);
             while is_full(&result) && pause_unless_stopping() {
                 result = step(&self.journal);
             }
-            let _ = self.journal.set(Slot::Waiting, 0);
+            let _ = self.journal.set(HeaderField::Waiting, 0);
             self.waited += read_clock(ClockId::Monotonic).saturating_sub(start);
         }
         result
@@ -142,7 +142,7 @@ impl JournalWriter {
 
 fn check_room(journal: &Journal) -> io::Result<()> {
     let size = journal.measure()?;
-    if size > MIN_CONSUMED_BYTES && journal.get(Slot::Paused) == 1 {
+    if size > MIN_CONSUMED_BYTES && journal.get(HeaderField::Paused) == 1 {
         return Err(io::ErrorKind::StorageFull.into());
     }
     let disk = rustix::fs::fstatvfs(&journal.0)?;

@@ -16,7 +16,7 @@ pub enum ItemState {
     Current,
 }
 
-/// A Pod's items and their progress. They run in ascending order, so the finished ones come first.
+/// A Pod's items and their progress.
 pub struct PodItems {
     pub assignment: Assignment,
     pub progress: Progress,
@@ -34,6 +34,11 @@ impl PodItems {
         })
     }
 
+    /// Returns a copy of the `container`'s attempt for each item that is [`ItemState::Current`].
+    pub fn build_current(&self, container: &Attempt) -> Vec<Attempt> {
+        self.build_attempts(|state| matches!(state, ItemState::Current).then(|| container.clone()))
+    }
+
     /// Calls `build` for each item that the batch has reached, and adds the item's index and input.
     pub fn build_attempts(&self, build: impl Fn(ItemState) -> Option<Attempt>) -> Vec<Attempt> {
         let current = self.progress.find_interrupted(&self.assignment.indexes);
@@ -41,7 +46,7 @@ impl PodItems {
             let attempt = build(match item.index {
                 index if self.progress.succeeded.contains(index) => ItemState::Succeeded,
                 index if self.progress.failed.contains(index) => ItemState::Failed,
-                index if current == Some(index) => ItemState::Current,
+                index if current.contains(index) => ItemState::Current,
                 _ => return None,
             })?;
             let input = item.input.map(str::to_owned);

@@ -46,6 +46,11 @@ impl<'a> NodeFaults<'a> {
         NodeFaults(faults)
     }
 
+    /// Returns whether the Job has met no fault.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns until when the Job creates no Pods. Other items would meet the same fault.
     pub fn find_retry_time(&self, settings: &Settings, now: Timestamp) -> Option<Timestamp> {
         let mut settings = settings.clone();

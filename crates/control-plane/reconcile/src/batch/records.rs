@@ -47,7 +47,7 @@ pub fn apply_successes(pod: &Pod, attempts: &[Attempt]) -> Option<Pod> {
         let mut progress = Progress::from_pod(pod).unwrap_or_default();
         let recorded = successes.iter().filter_map(|attempt| attempt.index);
         progress.succeeded = progress.succeeded.iter().chain(recorded).collect();
-        progress.running.take_if(|index| progress.succeeded.contains(*index));
+        progress.running = progress.running.difference(&progress.succeeded);
         conditions.retain(|condition| condition.type_ != PROGRESS_CONDITION);
         conditions.push(PodCondition {
             type_: PROGRESS_CONDITION.into(),

@@ -66,8 +66,13 @@ fn list_failed_items(summary: &PodSummary<'_>) -> Vec<u32> {
         return Vec::from_iter(has_failed.then(|| read_only_item(pod)));
     };
     let progress = Progress::from_pod(pod).unwrap_or_default();
-    let last = progress.find_interrupted(&assigned).filter(|_| has_failed);
-    progress.failed.iter().take(assigned.len() as usize).chain(last).collect()
+    let last = progress.find_interrupted(&assigned);
+    progress
+        .failed
+        .iter()
+        .take(assigned.len() as usize)
+        .chain(last.iter().filter(|_| has_failed))
+        .collect()
 }
 
 fn read_only_item(pod: &Pod) -> u32 {

@@ -54,8 +54,9 @@ pub(crate) fn plan_annotations(
         return None;
     }
     // All batches drain, since any that went on would start items while too many are running.
-    let bound = active().filter(|summary| node(summary.pod).is_some()).count();
-    let has_too_many = bound as i64 > i64::from(sync.spec.parallelism.unwrap_or(1));
+    let bound = active().filter(|summary| node(summary.pod).is_some());
+    let has_too_many =
+        pod_summary::count_slots(bound) as i64 > i64::from(sync.spec.parallelism.unwrap_or(1));
     let list_changes = |summary: PodSummary<'_>| {
         let cancelled = sync.extensions.cancelled_items.as_ref().and_then(|cancelled| {
             let assigned = Assignment::read_indexes(summary.pod)?;

@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::pod::node;
-use piecework_batch_api::attempts::is_command;
+use piecework_batch_api::{attempts::is_command, items::batch::slots};
 
 use super::{pods, replacement, state::TrackedState};
 use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};
@@ -37,6 +37,8 @@ pub struct PodSummary<'a> {
     finalizer_removed: bool,
     /// The completion index, if the Job is Indexed and the index is valid.
     pub index: Option<i32>,
+    /// How much of the Job's parallelism it takes until it ends.
+    pub slots: usize,
 }
 
 impl<'a> PodSummary<'a> {
@@ -64,6 +66,10 @@ impl<'a> PodSummary<'a> {
             adopted,
             finalizer_removed: tracked_state.finalizers_removed.contains(uid),
             index: pods::index_limit(spec).and_then(|limit| pods::parse_pod_index(pod, limit)),
+            slots: match state {
+                PodState::Active | PodState::Terminating => slots::count_occupied(pod),
+                PodState::Succeeded | PodState::Failed => 1,
+            },
         }
     }
 
@@ -100,6 +106,11 @@ fn has_failed_by_deletion(pod: &Pod, spec: &JobSpec, state: &TrackedState) -> bo
 /// Returns a key that sorts Pods by creation time, then UID.
 pub fn sort_key(pod: &Pod) -> (Timestamp, &str) {
     (pods::creation_time(pod), ownership::uid(&pod.metadata))
+}
+
+/// Returns how much of their Job's parallelism the Pods take.
+pub fn count_slots<'a>(summaries: impl Iterator<Item = PodSummary<'a>>) -> usize {
+    summaries.map(|summary| summary.slots).sum()
 }
 
 /// Collects summaries in `sort_key` order.

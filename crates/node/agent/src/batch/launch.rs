@@ -18,7 +18,7 @@ use piecework_batch_api::{
     },
     items::{
         Placeholder,
-        batch::{Assignment, AssignmentError},
+        batch::{Assignment, AssignmentError, slots},
         raw_bytes,
     },
 };
@@ -27,7 +27,7 @@ use piecework_runner::{
     control::CONTROL_FILE,
     handover::{self, OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE},
     install::{PROGRAM_DIRECTORY, install},
-    journal::{FIRST_FRAME, JOURNAL_FILE},
+    journal::{FIRST_FRAME, format_name},
     plan::{
         LOADER_VARIABLES, PLAN_FILE, PLAN_VARIABLE, Plan, PlannedFiles, PlannedItem, UPLOAD_FILE,
         WITHHELD_PREFIX,
@@ -215,7 +215,9 @@ async fn add_journal(
     spec: &mut ContainerSpec,
 ) -> Result<(), LaunchError> {
     let directory = context.paths.batch(&spec.sandbox);
-    pass_file(spec, directory.join(JOURNAL_FILE), JOURNAL_FILE, false);
+    for name in (0..plan.slots.max(1)).map(format_name) {
+        pass_file(spec, directory.join(&name), &name, false);
+    }
     if !plan.items.is_empty() {
         pass_file(spec, directory.join(PLAN_FILE), PLAN_FILE, true);
     }
@@ -375,7 +377,13 @@ fn add_items(
     plan.items = items.collect();
     plan.timeout = assignment.timeout;
     plan.reference_prefix = reference_prefix;
-    plan.time_slice = assignment.time_slice;
+    plan.slots = slots::count_usable(pod);
+    // The items that were meant for further slots go to other Pods at once.
+    let lacks_slots = plan.slots < slots::count_assigned(pod);
+    plan.time_slice = if lacks_slots { Some(Duration::ZERO) } else { assignment.time_slice };
+    if let Some(host) = &mut spec.host {
+        host.survives_oom_kills = plan.slots > 1;
+    }
     plan.max_fails = assignment.max_fails.map(u32::from);
     Ok(())
 }
@@ -427,15 +435,17 @@ fn build_mount(source: &Path, name: &str, read_only: bool) -> Mount {
 /// seemed to fail may have succeeded.
 pub(crate) fn create_files(directory: &Path, plan: &Plan) -> io::Result<()> {
     fs::create_dir_all(directory)?;
-    let create = |name, mode| {
+    let create = |name: &str, mode| {
         let path = directory.join(name);
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         file.set_permissions(Permissions::from_mode(mode)).map(|()| file)
     };
-    let mut journal = create(JOURNAL_FILE, 0o666)?;
-    if journal.metadata()?.len() == 0 {
-        // Allocate the journal's header now, so that it can be updated on a full disk.
-        journal.write_all(&[0; FIRST_FRAME as usize])?;
+    for slot in 0..plan.slots.max(1) {
+        let mut journal = create(&format_name(slot), 0o666)?;
+        if journal.metadata()?.len() == 0 {
+            // Allocate the journal's header now, so that it can be updated on a full disk.
+            journal.write_all(&[0; FIRST_FRAME as usize])?;
+        }
     }
     if plan.items.is_empty() {
         return Ok(());

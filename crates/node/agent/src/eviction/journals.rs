@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use piecework_runner::journal::{JOURNAL_FILE, Journal, MIN_CONSUMED_BYTES, Slot};
+use piecework_runner::journal::{HeaderField, JOURNAL_FILE, Journal, MIN_CONSUMED_BYTES};
 use tokio::time::Instant;
 
 use crate::{host::paths::Paths, limits::OVERSIZED_OUTPUT_TIMEOUT};
@@ -43,8 +43,8 @@ impl PausedJournals {
             let Some(journal) = open(uid) else { continue };
             total = total.saturating_add(size);
             let is_paused = total > budget_bytes;
-            if journal.get(Slot::Paused) != u64::from(is_paused) {
-                let _ = journal.set(Slot::Paused, is_paused.into());
+            if journal.get(HeaderField::Paused) != u64::from(is_paused) {
+                let _ = journal.set(HeaderField::Paused, is_paused.into());
             }
             if !is_paused {
                 continue;
@@ -88,7 +88,7 @@ mod tests {
         let mut paused = PausedJournals::default();
         let mut update = |budget: u64| {
             let hopeless = paused.update(&paths, uids.iter(), budget << 20);
-            let read = |uid: &String| Journal::open(&locate(uid)).unwrap().get(Slot::Paused);
+            let read = |uid: &String| Journal::open(&locate(uid)).unwrap().get(HeaderField::Paused);
             (uids.each_ref().map(read), hopeless)
         };
         grow("large", 5);

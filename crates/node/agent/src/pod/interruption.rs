@@ -4,7 +4,10 @@
 //! this decision. A deletion that arrives after the exit does not change it.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_batch_api::attempts::{FAIL_ON_FAULT_ANNOTATION, find_main_container, is_command};
+use piecework_batch_api::{
+    attempts::{FAIL_ON_FAULT_ANNOTATION, find_main_container, is_command},
+    items::batch::slots,
+};
 
 use super::{attempt::AttemptState, fault, observed::ObservedPod, outcome, spec};
 
@@ -23,7 +26,8 @@ pub fn is_interrupted(pod: &Pod, observed: &ObservedPod) -> bool {
         // Without its results, a batch would blame an item that may have succeeded.
         let fault = fault::find_in_pod(pod, observed);
         let has_lost_results = fault.is_some_and(|fault| fault.reason == fault::UNRECORDED_REASON);
-        return eviction.by_pressure || has_lost_results;
+        // Nobody can tell which of several items is at fault. Each runs alone from now on.
+        return eviction.by_pressure || has_lost_results || slots::count_usable(pod) > 1;
     }
     let container = find_main_container(pod);
     let newest = container.and_then(|main| observed.containers.get(&main.name)?.newest_attempt());

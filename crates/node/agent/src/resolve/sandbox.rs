@@ -1,7 +1,7 @@
 //! Builds the runtime's `SandboxSpec` for a Pod.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use piecework_batch_api::host_process::is_host_pod;
+use piecework_batch_api::{host_process::is_host_pod, items::batch::slots};
 use piecework_runtime::SandboxSpec;
 
 use super::{ConfigError, dns};
@@ -28,6 +28,8 @@ pub fn build_sandbox_spec(
     let context = spec.security_context.as_ref();
     let names =
         dns::compute_pod_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;
+    let mut resources = resources::build_pod_resources(spec);
+    resources.pids_limit = resources.pids_limit.map(|each| each * slots::count_usable(pod) as i64);
     Ok(SandboxSpec {
         id: pod.metadata.uid.clone().unwrap_or_default(),
         namespace: pod.metadata.namespace.clone().unwrap_or_default(),
@@ -37,7 +39,7 @@ pub fn build_sandbox_spec(
         own_network: spec.host_network != Some(true),
         resolv_conf: dns::build_resolv_conf(pod, cluster, host_resolv_conf),
         hosts: dns::format_host_aliases(spec),
-        resources: resources::build_pod_resources(spec),
+        resources,
         own_users: spec.host_users == Some(false),
         account: None,
         runtime_handler: None,

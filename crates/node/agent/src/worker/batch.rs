@@ -7,7 +7,7 @@ use piecework_api::{admission::quota::QuotaError, reserved::WAITING_TO_STORE_REA
 use piecework_batch_api::{
     extensions::FAIL_STOPPED_PODS_ANNOTATION,
     history::{Attempt, STOPPED_REASON},
-    items::batch::Progress,
+    items::batch::{Progress, slots},
 };
 use piecework_client::{
     backoff::{Backoff, RetryLimits},
@@ -29,8 +29,8 @@ use crate::{
     context::{Context, events},
     host::paths::build_log_path,
     limits::{
-        BATCH_POLL_PERIOD, HISTORY_RETRY_CAP, IDLE_BATCH_POLL_PERIOD, SHUTDOWN_REPORT_TIMEOUT,
-        WAITING_NOTICE_DELAY, WRITE_RETRY_BASE,
+        BATCH_POLL_PERIOD, HISTORY_RETRY_CAP, IDLE_BATCH_POLL_PERIOD, SHARED_BATCH_POLL_PERIOD,
+        SHUTDOWN_REPORT_TIMEOUT, WAITING_NOTICE_DELAY, WRITE_RETRY_BASE,
     },
     pod::{attempt::AttemptState, observed::ObservedPod, spec},
 };
@@ -190,7 +190,10 @@ impl Worker {
                 let started_at =
                     self.observed.containers.get(name)?.attempts.get(&0)?.running_since()?;
                 let now = Instant::now();
-                self.batch.due_at = due_at.or(Some(now + BATCH_POLL_PERIOD));
+                let is_shared =
+                    self.desired.newest().is_some_and(|pod| slots::count_assigned(&pod) > 1);
+                let period = if is_shared { SHARED_BATCH_POLL_PERIOD } else { BATCH_POLL_PERIOD };
+                self.batch.due_at = due_at.or(Some(now + period));
                 self.batch.due_at.take_if(|time| *time <= now)?;
                 self.describe_running(job_pod, name, started_at)?
             }
@@ -232,24 +235,24 @@ impl Worker {
             exit.fault.get_or_insert(NodeFault::OutputLost);
         }
         let has_advanced = tracker.to_progress().is_some_and(|progress| self.advance(progress));
-        let is_busy = has_advanced || tracker.may_release();
-        let period = if is_busy { BATCH_POLL_PERIOD } else { IDLE_BATCH_POLL_PERIOD };
+        let period = if tracker.has_several_busy_slots() {
+            SHARED_BATCH_POLL_PERIOD
+        } else if has_advanced || tracker.may_release() {
+            BATCH_POLL_PERIOD
+        } else {
+            IDLE_BATCH_POLL_PERIOD
+        };
         let due_at = Some(Instant::now() + period);
         self.batch = BatchPolling { tracker: Some(tracker), notice_at, due_at };
     }
 
     /// Takes a batch's progress if it is new, and returns whether it is.
-    fn advance(&mut self, mut progress: Progress) -> bool {
-        // The journal is not synced, so after a power failure it can be behind the status.
+    fn advance(&mut self, progress: Progress) -> bool {
+        // Journals are not synced, so after a power failure they can be behind the status.
         let published = || Progress::from_pod(self.desired.last_seen()?);
         let known = self.observed.batch_progress.clone().or_else(published);
-        if let Some(known) = known.as_ref().filter(|_| progress.released.is_empty()) {
-            progress.released = known.released.clone();
-        }
-        let rank = |progress: &Progress| {
-            (progress.count_finished(), progress.running.is_some(), progress.released.len())
-        };
-        let has_advanced = known.is_none_or(|known| rank(&progress) > rank(&known));
+        let progress = known.as_ref().map(|known| known.merge(&progress)).unwrap_or(progress);
+        let has_advanced = known.as_ref() != Some(&progress);
         if has_advanced {
             self.observed.batch_progress = Some(progress);
         }

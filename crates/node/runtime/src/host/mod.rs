@@ -2,6 +2,7 @@
 
 pub mod cgroup;
 pub(crate) mod confinement;
+pub mod descendants;
 pub mod features;
 pub(crate) mod id_map;
 pub(crate) mod namespaces;

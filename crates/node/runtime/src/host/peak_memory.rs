@@ -6,19 +6,18 @@
 
 use std::{
     fs,
-    path::PathBuf,
     time::{Duration, Instant},
 };
 
 use super::{
     cgroup::{CgroupLayout, usage},
     process::{read_proc_file, read_stat},
-    process_tree::{ProcessStat, list_cgroup_peers, list_own_descendants},
+    process_tree::{ProcessStat, list_own_descendants},
 };
 use crate::clock;
 
 /// The time between samples is a quarter of the run time, within these bounds.
-const MIN_PERIOD: Duration = Duration::from_millis(200);
+pub const MIN_PERIOD: Duration = Duration::from_millis(200);
 const MAX_PERIOD: Duration = Duration::from_secs(5);
 /// The longest period if only the samples enforce a limit.
 const MAX_ENFORCING_PERIOD: Duration = Duration::from_secs(1);
@@ -30,8 +29,6 @@ const CONFIRMATION_PERIOD: Duration = Duration::from_millis(50);
 /// Samples a cgroup or, by default, the descendants of this process. Sizes are in bytes.
 pub struct MemorySampler {
     cgroup: Option<(&'static CgroupLayout, String)>,
-    /// A `cgroup.procs` file that lists the descendants.
-    members: Option<PathBuf>,
     started_at: Instant,
     due_at: Instant,
     max_needed: Option<u64>,
@@ -47,7 +44,6 @@ impl Default for MemorySampler {
         let due_at = started_at + MIN_PERIOD;
         Self {
             cgroup: None,
-            members: None,
             started_at,
             due_at,
             max_needed: None,
@@ -59,12 +55,6 @@ impl Default for MemorySampler {
 }
 
 impl MemorySampler {
-    /// Samples the descendants of this process, which are in the `cgroup.procs` file `members` if
-    /// there is one.
-    pub fn for_descendants(members: Option<PathBuf>) -> Self {
-        Self { members, ..Self::default() }
-    }
-
     /// Samples the cgroup at `path` if it has memory accounting. Otherwise checks `limit`.
     pub(crate) fn for_cgroup(
         layout: &'static CgroupLayout,
@@ -81,15 +71,16 @@ impl MemorySampler {
 
     /// Takes a sample if one is due, and returns the time until the next.
     pub fn sample_if_due(&mut self) -> Duration {
+        self.sample_listed_if_due(list_own_descendants)
+    }
+
+    /// Like [`Self::sample_if_due`], with another way to `list` the descendants.
+    pub fn sample_listed_if_due(&mut self, list: impl FnOnce() -> Vec<ProcessStat>) -> Duration {
         let now = clock::instant();
         if now >= self.due_at {
             let max_period = match self.sample_cgroup() {
                 Some(()) => MAX_PERIOD,
-                None => {
-                    let members = self.members.as_deref();
-                    let processes = members.map_or_else(list_own_descendants, list_cgroup_peers);
-                    self.record(measure_processes(&processes))
-                }
+                None => self.record(measure_processes(&list())),
             };
             let period = ((now - self.started_at) / 4).max(MIN_PERIOD).min(max_period);
             self.due_at = clock::instant() + period;

@@ -18,7 +18,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 
-pub use crate::sys::process::reset_priority;
+pub use crate::sys::process::{exit, fork, reset_priority};
 use crate::sys::{self, reactor::RegisteredFd};
 
 /// Identifies a process uniquely across restarts and reboots.

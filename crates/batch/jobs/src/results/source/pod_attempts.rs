@@ -3,9 +3,7 @@
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::pod::{condition, has_terminated, phase};
 use piecework_batch_api::{
-    attempts::{
-        AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts, is_bystander, is_command,
-    },
+    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts, is_bystander, is_command},
     history::{Attempt, ContainerRole},
 };
 
@@ -14,19 +12,16 @@ use crate::{
     object::{fields::owns, status::is_false_success},
 };
 
-/// Returns the attempts that are running in a Pod of `job`. That of a batch is its current item.
+/// Returns the attempts that are running in a Pod of `job`. Those of a batch are its current items.
 pub(super) fn list_running(job: &Job, pod: &Pod) -> Vec<Attempt> {
     let batch = PodItems::from_pod(pod);
     let identify = |PodAttempt { mut attempt, .. }| match &batch {
-        Some(batch) if batch.container == attempt.container => {
-            let current = |state| matches!(state, ItemState::Current).then(|| attempt.clone());
-            batch.build_attempts(current).pop()
-        }
-        _ => transfer::identify_item(job, &mut attempt).then_some(attempt),
+        Some(batch) if batch.container == attempt.container => batch.build_current(&attempt),
+        _ => Vec::from_iter(transfer::identify_item(job, &mut attempt).then_some(attempt)),
     };
     let attempts = derive_attempts(pod).into_iter().filter(|one| !is_bystander(job, &one.attempt));
     let running = attempts.filter(|found| found.phase == AttemptPhase::Running && owns(job, pod));
-    running.filter_map(identify).collect()
+    running.flat_map(identify).collect()
 }
 
 /// Returns the finished attempts in a Pod of `job`. If the Pod `is_deleted`, those are all.

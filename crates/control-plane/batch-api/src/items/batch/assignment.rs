@@ -10,7 +10,7 @@ use super::{
 };
 use crate::items::ItemIndexes;
 
-/// The items that one Pod runs, in ascending order. All have failed equally often before, so the
+/// The items that one Pod starts, in ascending order. All have failed equally often before, so the
 /// Pod's `batch.kubernetes.io/job-index-failure-count` annotation applies to each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
@@ -102,7 +102,7 @@ impl Assignment {
         }
     }
 
-    /// Iterates over the items in the order in which they run.
+    /// Iterates over the items in the order in which they start.
     pub fn items(&self) -> impl Iterator<Item = Item<'_>> {
         let mut lines = self.inputs.as_deref().unwrap_or_default().split_terminator('\n');
         self.indexes.iter().map(move |index| Item { index, input: lines.next() })

@@ -1,4 +1,4 @@
-//! Batches: Pods that run several items one after the other (docs/spec/extensions.md).
+//! Batches: Pods that run several items (docs/spec/extensions.md).
 //!
 //! The Job controller gives each Pod an [`Assignment`], and the agent answers with [`Progress`].
 //! Both use item indexes, never completion indexes. In all other respects, including its name and
@@ -7,6 +7,7 @@
 mod assignment;
 mod conflicts;
 mod progress;
+pub mod slots;
 #[cfg(test)]
 mod tests;
 

@@ -22,9 +22,9 @@ pub struct Progress {
     pub succeeded: ItemIndexes,
     /// Items that exited with an error, timed out, could not start or died with the container.
     pub failed: ItemIndexes,
-    /// The item that has started and has no result. An item that is interrupted because its Pod is
+    /// The items that have started and have no result. One that is interrupted because its Pod is
     /// being stopped stays here, and fails unless [`crate::attempts::is_interrupted`].
-    pub running: Option<u32>,
+    pub running: ItemIndexes,
     /// Items that this Pod will never start, so that others can run them before it has ended.
     pub released: ItemIndexes,
     /// The total run time of the finished items, stored in whole milliseconds.
@@ -45,7 +45,7 @@ impl Progress {
                 ("succeeded", value) => progress.succeeded = parse_indexes(value)?,
                 ("failed", value) => progress.failed = parse_indexes(value)?,
                 ("released", value) => progress.released = parse_indexes(value)?,
-                ("running", value) => progress.running = Some(value.parse().ok()?),
+                ("running", value) => progress.running = parse_indexes(value)?,
                 ("elapsedMs", value) => {
                     progress.elapsed = Duration::from_millis(value.parse().ok()?);
                 }
@@ -60,26 +60,45 @@ impl Progress {
         self.succeeded.len() + self.failed.len()
     }
 
-    /// Returns the item without a result that fails when the Pod ends without being interrupted.
+    /// Returns the items without a result that fail when the Pod ends without being interrupted.
     ///
-    /// That is the running item. If no item has started, it is the first of `assigned`, so that a
-    /// Pod that cannot start is not replaced forever.
-    pub fn find_interrupted(&self, assigned: &ItemIndexes) -> Option<u32> {
-        self.running.or_else(|| assigned.iter().next().filter(|_| self.count_finished() == 0))
+    /// Those are the running items. If no item has started, it is the first of `assigned`, so that
+    /// a Pod that cannot start is not replaced forever.
+    pub fn find_interrupted(&self, assigned: &ItemIndexes) -> ItemIndexes {
+        match self.running.is_empty() && self.count_finished() == 0 {
+            true => assigned.iter().take(1).collect(),
+            false => self.running.clone(),
+        }
+    }
+
+    /// Adds what a later report says, which takes nothing back.
+    pub fn merge(&self, later: &Self) -> Self {
+        let join = |a: &ItemIndexes, b: &ItemIndexes| -> ItemIndexes {
+            a.iter().chain(b.iter()).collect()
+        };
+        let succeeded = join(&self.succeeded, &later.succeeded).difference(&self.failed);
+        let failed = join(&self.failed, &later.failed).difference(&succeeded);
+        Progress {
+            running: join(&self.running, &later.running).difference(&succeeded).difference(&failed),
+            succeeded,
+            failed,
+            released: join(&self.released, &later.released),
+            elapsed: self.elapsed.max(later.elapsed),
+        }
     }
 }
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (key, indexes) in
-            [("succeeded", &self.succeeded), ("failed", &self.failed), ("released", &self.released)]
-        {
+        for (key, indexes) in [
+            ("succeeded", &self.succeeded),
+            ("failed", &self.failed),
+            ("released", &self.released),
+            ("running", &self.running),
+        ] {
             if !indexes.is_empty() {
                 write!(f, "{key}={indexes} ")?;
             }
-        }
-        if let Some(index) = self.running {
-            write!(f, "running={index} ")?;
         }
         write!(f, "elapsedMs={}", self.elapsed.as_millis())
     }

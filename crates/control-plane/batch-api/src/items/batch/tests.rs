@@ -58,15 +58,26 @@ fn assignments_round_trip_through_a_pod() {
 #[test]
 fn progress_round_trips_and_names_the_interrupted_item() {
     for (text, interrupted) in [
-        ("elapsedMs=0", Some(2)),
-        ("succeeded=2-5 failed=6 released=8 running=7 elapsedMs=9", Some(7)),
-        ("failed=2 elapsedMs=1", None),
+        ("elapsedMs=0", "2"),
+        ("succeeded=2-5 failed=6 released=8 running=7 elapsedMs=9", "7"),
+        ("succeeded=3 running=2,4-6 elapsedMs=9", "2,4-6"),
+        ("failed=2 elapsedMs=1", ""),
     ] {
         let progress = Progress::parse(text).unwrap();
         assert_eq!(progress.to_string(), text);
-        assert_eq!(progress.find_interrupted(&"2-9".parse().unwrap()), interrupted);
+        assert_eq!(progress.find_interrupted(&"2-9".parse().unwrap()).to_string(), interrupted);
     }
     assert_eq!(Progress::parse("succeeded=0-2000000000"), None);
+}
+
+#[test]
+fn a_report_from_cut_journals_takes_nothing_back() {
+    let known = Progress::parse("succeeded=0,1 failed=2 released=9 running=3,4 elapsedMs=7");
+    let later = Progress::parse("succeeded=4-6 failed=1 running=0,7 elapsedMs=5");
+    assert_eq!(
+        known.unwrap().merge(&later.unwrap()).to_string(),
+        "succeeded=0,1,4-6 failed=2 released=9 running=3,7 elapsedMs=7"
+    );
 }
 
 fn find_invalid_fields(spec: Value) -> Vec<String> {

@@ -14,14 +14,16 @@ use piecework_batch_api::{
     extensions::JobExtensions,
     items::{
         COMPLETION_INDEX_VARIABLE,
-        batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
+        batch::{
+            Assignment, BatchSize, MAX_BATCH_BYTES, MAX_BATCH_ITEMS, slots::BATCH_SLOTS_ANNOTATION,
+        },
         steering,
     },
 };
 
 use super::{
     BatchPod, ItemLedger,
-    sizing::{BatchLimits, Sample},
+    sizing::{BatchLimits, FIRST_SHARED_ITEMS, MIN_DURATION, Sample},
 };
 use crate::{
     batch::{items, retry_placement},
@@ -43,37 +45,49 @@ pub struct BatchBuilder<'a> {
     pub spec: &'a JobSpec,
     pub extensions: &'a JobExtensions,
     pub inputs: &'a LoadedInputs,
+    /// How many items each Pod may run at once.
+    pub max_slots: usize,
     /// Set to the first chunk that was needed and is not loaded.
     pub needed_chunk: &'a mut Option<usize>,
 }
 
 impl BatchBuilder<'_> {
-    /// Builds up to `count` Pods, starting with the items that have failed most often.
+    /// Builds up to `count` Pods for the `free` slots, starting with the items that have failed
+    /// most often.
     pub fn build_pods(
         mut self,
         count: usize,
+        free: usize,
         ledger: &ItemLedger,
         batches: &[BatchPod<'_>],
     ) -> Vec<Pod> {
         let live = batches.iter().filter(|batch| !batch.has_ended);
         let busy = CompletionIndexes::default()
             .union(live.flat_map(|batch| batch.remaining.iter().copied()));
-        let BatchLimits { size, time_slice } = self.choose_limits(ledger, batches, &busy);
+        let mut free = free.min(count * self.max_slots);
+        let BatchLimits { size, time_slice } = self.choose_limits(ledger, batches, &busy, free);
         let mut pods = Vec::new();
         let max_fails = self.limit_failures(ledger);
-        let new_items = if ledger.holds_new_items(self.spec, batches) { 0 } else { count * size };
+        let new_items = if ledger.holds_new_items(self.spec, batches) { 0 } else { free * size };
         for (failures, indexes) in group_waiting(ledger, &busy, new_items).into_iter().rev() {
             // Each item may have to avoid another device.
             let is_alone = retry_placement::is_last_on_devices(self.spec, failures);
             let size = if is_alone { 1 } else { size };
             let mut rest = &indexes[..];
-            while pods.len() < count
-                && let Some(assignment) =
-                    self.assign(&rest[..size.min(rest.len())], max_fails, time_slice)
-            {
+            while pods.len() < count && free > 0 {
+                let slots = free.min(self.max_slots);
+                let length = (size * slots).min(MAX_BATCH_ITEMS as usize).min(rest.len());
+                // With a time slice, a node that uses only one of the slots gives the others back.
+                let time_slice = time_slice.or((slots.min(length) > 1).then_some(MIN_DURATION));
+                let Some(assignment) = self.assign(&rest[..length], max_fails, time_slice) else {
+                    break;
+                };
                 let first = rest[0];
-                rest = &rest[assignment.indexes.len() as usize..];
-                pods.extend(self.build_pod(first, failures, assignment));
+                let length = assignment.indexes.len() as usize;
+                let slots = slots.min(length);
+                rest = &rest[length..];
+                free -= slots;
+                pods.extend(self.build_pod(first, failures, assignment, slots));
             }
         }
         // A node that ignores the assignment then runs one valid item, and not a command whose
@@ -102,9 +116,15 @@ impl BatchBuilder<'_> {
         ledger: &ItemLedger,
         batches: &[BatchPod<'_>],
         busy: &CompletionIndexes,
+        free: usize,
     ) -> BatchLimits {
         if let Some(BatchSize::Fixed(size)) = self.extensions.batch {
             return BatchLimits { size: size as usize, time_slice: None };
+        }
+        if self.max_slots > 1 && batches.is_empty() && (1..=self.max_slots).contains(&free) {
+            // The only Pod starts its items in order, however long they turn out to be.
+            let size = FIRST_SHARED_ITEMS.div_ceil(free);
+            return BatchLimits { size, time_slice: Some(MIN_DURATION) };
         }
         let progress = &ledger.progress;
         let unfinished =
@@ -156,7 +176,13 @@ impl BatchBuilder<'_> {
         })
     }
 
-    fn build_pod(&self, first: i32, failures: i32, assignment: Assignment) -> Option<Pod> {
+    fn build_pod(
+        &self,
+        first: i32,
+        failures: i32,
+        assignment: Assignment,
+        slots: usize,
+    ) -> Option<Pod> {
         let mut pod = indexed::build_pod(self.job, first)?;
         let spec = pod.spec.as_mut()?;
         spec.active_deadline_seconds = None;
@@ -166,6 +192,10 @@ impl BatchBuilder<'_> {
         }
         per_index::annotate(&mut pod, IndexFailures { counted: failures, ..Default::default() });
         assignment.annotate(&mut pod);
+        if slots > 1 {
+            let annotations = pod.metadata.annotations.get_or_insert_default();
+            annotations.insert(BATCH_SLOTS_ANNOTATION.into(), slots.to_string());
+        }
         Some(pod)
     }
 }

@@ -91,10 +91,11 @@ impl ItemLedger {
     }
 
     /// Returns whether the items that await a retry could exceed `maxFailedIndexes`, so that no new
-    /// item may start. A retry stops waiting when it is the current item of a Pod.
+    /// item may start. A retry stops waiting when it is a current item of a Pod.
     pub(crate) fn holds_new_items(&self, spec: &JobSpec, batches: &[BatchPod<'_>]) -> bool {
         let live = batches.iter().filter(|batch| !batch.has_ended);
-        let current: BTreeSet<&i32> = live.filter_map(|batch| batch.remaining.first()).collect();
+        let current: BTreeSet<&i32> =
+            live.flat_map(|batch| batch.remaining.iter().take(batch.summary.slots)).collect();
         let waiting = self.retries.keys().filter(|index| !current.contains(index)).count();
         waiting > 0 && self.progress.exceeds_failure_limit(spec, waiting)
     }

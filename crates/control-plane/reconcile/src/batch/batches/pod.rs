@@ -58,13 +58,12 @@ impl<'a> BatchPod<'a> {
         };
         let progress = progress.unwrap_or_default();
         let assigned = Assignment::read_indexes(pod).unwrap_or_default();
-        let blamed = progress
-            .find_interrupted(&assigned)
-            .filter(|_| batch.has_ended && !is_interrupted(pod));
+        let is_own_failure = batch.has_ended && !is_interrupted(pod);
+        let blamed = progress.find_interrupted(&assigned);
         for item in assigned.difference(&progress.released).iter() {
             let list = if progress.succeeded.contains(item) {
                 &mut batch.succeeded
-            } else if progress.failed.contains(item) || blamed == Some(item) {
+            } else if progress.failed.contains(item) || (is_own_failure && blamed.contains(item)) {
                 &mut batch.failed
             } else {
                 &mut batch.remaining
@@ -110,7 +109,7 @@ fn compute_abandon_time(spec: &JobSpec, pod: &Pod) -> Option<Timestamp> {
 }
 
 /// Returns the active Pods to delete: those that would repeat an item, have only cancelled ones
-/// left or whose results could be missed, and then others until at most `limit` have work left.
+/// left or whose results could be missed, and then others until at most `limit` slots are left.
 /// With `keep_finishing`, Pods whose items all have results are left to end by themselves.
 pub fn select_surplus<'a>(
     batches: &[BatchPod<'a>],
@@ -136,9 +135,11 @@ pub fn select_surplus<'a>(
     claims.sort();
     let duplicates = claims.windows(2).filter(|pair| pair[0].0 == pair[1].0);
     let mut ranks: BTreeSet<usize> = duplicates.map(|pair| pair[0].1).collect();
-    for rank in 0..valid.len() {
-        if valid.len() - ranks.len() > limit {
-            ranks.insert(rank);
+    let duplicated: usize = ranks.iter().map(|rank| valid[*rank].summary.slots).sum();
+    let mut kept = valid.iter().map(|batch| batch.summary.slots).sum::<usize>() - duplicated;
+    for (rank, batch) in valid.iter().enumerate() {
+        if kept > limit && ranks.insert(rank) {
+            kept -= batch.summary.slots;
         }
     }
     let surplus = invalid.into_iter().chain(ranks.into_iter().map(|rank| valid[rank]));

@@ -10,7 +10,7 @@ use super::BatchPod;
 const TARGET_DURATION: Duration = Duration::from_secs(4);
 /// Batches do not shrink below this at the end of a Job, unless that would leave Pods idle.
 /// Items that take more than twice as long get a Pod each.
-const MIN_DURATION: Duration = Duration::from_millis(500);
+pub const MIN_DURATION: Duration = Duration::from_millis(500);
 /// Raises [`MIN_DURATION`] for a Job with many parallel Pods, so that it starts no more than one in
 /// this time.
 const POD_INTERVAL: Duration = Duration::from_millis(20);
@@ -18,8 +18,10 @@ const POD_INTERVAL: Duration = Duration::from_millis(20);
 const MIN_SLICE: Duration = Duration::from_millis(200);
 /// Nodes report durations in multiples of this.
 const RESOLUTION: Duration = Duration::from_millis(1);
+/// The items of a Pod that starts before any has finished, and runs them from a single queue.
+pub const FIRST_SHARED_ITEMS: usize = 1000;
 
-/// How many items a Pod gets, and for how long it may start them.
+/// How many items a Pod gets for each of its slots, and for how long it may start them.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchLimits {
     pub size: usize,

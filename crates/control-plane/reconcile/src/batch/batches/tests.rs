@@ -11,7 +11,7 @@ use std::{
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::PodCondition};
 use piecework_batch_api::items::{
     Inputs, ItemIndexes, MAX_LINE_BYTES,
-    batch::{Assignment, PROGRESS_CONDITION, Progress},
+    batch::{Assignment, PROGRESS_CONDITION, Progress, slots},
     steering::BATCH_DRAIN_ANNOTATION,
 };
 use proptest::prelude::*;
@@ -75,7 +75,7 @@ fn run_item(cluster: &mut TestCluster, uid: &str, succeeds: impl FnOnce(u32) -> 
     };
     let results = if succeeds(item) { &mut progress.succeeded } else { &mut progress.failed };
     *results = results.iter().chain([item]).collect();
-    progress.running = indexes.iter().nth(progress.count_finished() as usize);
+    progress.running = indexes.iter().nth(progress.count_finished() as usize).into_iter().collect();
     progress.elapsed += Duration::from_millis(10);
     report(cluster, uid, &progress.to_string());
 }
@@ -84,13 +84,89 @@ fn run_item(cluster: &mut TestCluster, uid: &str, succeeds: impl FnOnce(u32) -> 
 fn release_items(cluster: &mut TestCluster, uid: &str) {
     let pod = &cluster.pods[uid];
     let mut progress = Progress::from_pod(pod).unwrap_or_default();
-    if let Some(running) = progress.running
+    if let Some(running) = progress.running.last()
         && pod.metadata.deletion_grace_period_seconds != Some(0)
     {
         let indexes = read_assignment(cluster, uid).indexes;
         progress.released = indexes.iter().filter(|item| *item > running).collect();
         report(cluster, uid, &progress.to_string());
     }
+}
+
+/// Creates a host command that is pinned to one node.
+fn create_shared(items: i32, parallelism: i32) -> TestCluster {
+    let mut cluster = create_command(Some(items));
+    cluster.change_spec(|spec| {
+        spec.parallelism = Some(parallelism);
+        let pod = spec.template.spec.as_mut().unwrap();
+        pod.node_selector = Some([("kubernetes.io/hostname".into(), "a".into())].into());
+        pod.containers = vec![k8s_openapi::api::core::v1::Container {
+            name: "main".into(),
+            image: Some(piecework_batch_api::host_process::IMAGE.into()),
+            ..Default::default()
+        }];
+    });
+    annotate(&mut cluster, "batch", "auto");
+    cluster
+}
+
+fn list_slots(cluster: &TestCluster) -> Vec<usize> {
+    cluster.active().iter().map(|uid| slots::count_assigned(&cluster.pods[uid])).collect()
+}
+
+#[test]
+fn one_pod_has_all_slots_and_gives_each_back_with_its_last_item() {
+    let mut cluster = create_shared(20, 4);
+    let first = &expect_batches(&mut cluster, &["0-19"])[0];
+    assert_eq!((list_slots(&cluster), cluster.counts()), (vec![4], (0, 0, 4, 0)));
+    report(&mut cluster, first, "released=4-19 running=0-3");
+    expect_batches(&mut cluster, &["0-19"]);
+    report(&mut cluster, first, "succeeded=0,2,3 released=4-19 running=1 elapsedMs=90000");
+    cluster.crash();
+    expect_batches(&mut cluster, &["0-19", "4-6"]);
+    assert_eq!((list_slots(&cluster), cluster.counts()), (vec![4, 3], (3, 0, 4, 0)));
+}
+
+#[test]
+fn several_pods_start_with_one_item_for_each_slot() {
+    let mut cluster = create_shared(5000, 300);
+    expect_batches(&mut cluster, &["0-255", "256-299"]);
+    assert_eq!(list_slots(&cluster), [256, 44]);
+}
+
+#[test]
+fn a_lower_parallelism_waits_until_enough_slots_are_empty() {
+    let mut cluster = create_shared(20, 4);
+    let first = &expect_batches(&mut cluster, &["0-19"])[0];
+    report(&mut cluster, first, "running=0-3");
+    cluster.change_spec(|spec| spec.parallelism = Some(2));
+    expect_batches(&mut cluster, &["0-19"]);
+    let annotations = cluster.pods[first].metadata.annotations.as_ref().unwrap();
+    assert!(annotations.contains_key(BATCH_DRAIN_ANNOTATION));
+    report(&mut cluster, first, "succeeded=0,1 released=4-19 running=2,3 elapsedMs=90000");
+    expect_batches(&mut cluster, &["0-19"]);
+    report(&mut cluster, first, "succeeded=0-2 released=4-19 running=3 elapsedMs=90000");
+    expect_batches(&mut cluster, &["0-19", "4"]);
+}
+
+#[test]
+fn requests_that_admission_adds_give_each_item_its_own_slot() {
+    let mut cluster = create_shared(20, 3);
+    let first = &expect_batches(&mut cluster, &["0-19"])[0];
+    let mut pod = cluster.pods[first].clone();
+    let resources = pod.spec.as_mut().unwrap().containers[0].resources.get_or_insert_default();
+    resources.requests = Some([("cpu".into(), Default::default())].into());
+    assert_eq!(slots::count_usable(&pod), 1);
+    cluster.put(first, pod);
+    report(&mut cluster, first, "released=1-19 running=0");
+    expect_batches(&mut cluster, &["0-19", "1", "2"]);
+}
+
+#[test]
+fn a_job_that_can_use_several_nodes_has_a_pod_for_each_slot() {
+    let mut cluster = create_shared(20, 3);
+    cluster.change_spec(|spec| spec.template.spec.as_mut().unwrap().node_selector = None);
+    expect_batches(&mut cluster, &["0", "1", "2"]);
 }
 
 #[test]

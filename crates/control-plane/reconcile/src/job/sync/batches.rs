@@ -5,6 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use piecework_api::pod::node;
+use piecework_batch_api::items::batch::{BatchSize, slots};
 
 use super::{JobSync, SyncDecision};
 use crate::{
@@ -31,6 +32,7 @@ const MAX_BATCHES_PER_SYNC: usize = 64;
 /// How long a stopping Job waits for Pods that have reported all their items. Deleting them removes
 /// their logs, but a container can forge its reports and keep running.
 const FINISH_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 impl<'a> JobSync<'a> {
     /// Completes and returns the plan. `stored` is the progress in the Job's status.
@@ -122,7 +124,7 @@ impl<'a> JobSync<'a> {
             let is_working = batch.summary.state == PodState::Active && !batch.is_finishing();
             is_working && node(batch.summary.pod).is_some()
         });
-        let bound = bound.count();
+        let bound = pod_summary::count_slots(bound.map(|batch| batch.summary));
         let is_held = self.state.quota_hold.is_some();
         let limit = if spares_bound { desired.max(bound) } else { desired };
         let limit = if is_held { limit.min(bound) } else { limit };
@@ -131,7 +133,8 @@ impl<'a> JobSync<'a> {
         let occupied = batches.iter().filter(|batch| {
             batch.summary.state == PodState::Active || (waits_for_terminating && !batch.has_ended)
         });
-        let missing = desired.saturating_sub(occupied.count());
+        let occupied = pod_summary::count_slots(occupied.map(|batch| batch.summary));
+        let missing = desired.saturating_sub(occupied);
         // Items that share `backoffLimit` also share their back-off.
         let is_backing_off = next_retry.is_some() && self.spec.backoff_limit_per_index.is_none();
         if missing > 0 {
@@ -141,6 +144,7 @@ impl<'a> JobSync<'a> {
             return decision;
         }
         let builder = BatchBuilder {
+            max_slots: if self.shares_pods(batches) { slots::MAX_SLOTS } else { 1 },
             job: self.job,
             spec: self.spec,
             extensions: &self.extensions,
@@ -149,10 +153,25 @@ impl<'a> JobSync<'a> {
         };
         // If more are missing, the new Pods trigger the next sync.
         let count = scaling::compute_batch_size(self.spec, missing.min(MAX_BATCHES_PER_SYNC));
-        decision.creations = builder.build_pods(count, ledger, batches);
+        decision.creations = builder.build_pods(count, missing, ledger, batches);
         self.node_faults.mark_last_attempts(self.spec, &mut decision.creations);
         retry_placement::annotate(self.job, self.owned, &mut decision.creations);
         decision
+    }
+
+    /// Returns whether a new Pod may have several slots. The Pods of a Job that can use several
+    /// nodes must be free to spread, and a fault is traced to its item by running each alone.
+    fn shares_pods(&self, batches: &[BatchPod<'a>]) -> bool {
+        let Some(template) = &self.spec.template.spec else { return false };
+        let is_unchanged = |batch: &BatchPod<'a>| {
+            let pod = batch.summary.pod;
+            pod.spec.iter().all(|spec| slots::can_share_pod(&pod.metadata, spec))
+        };
+        self.extensions.batch == Some(BatchSize::Auto)
+            && slots::can_share_pod(&self.job.metadata, template)
+            && template.node_selector.iter().any(|labels| labels.contains_key(HOSTNAME_LABEL))
+            && self.node_faults.is_empty()
+            && batches.iter().all(is_unchanged)
     }
 
     /// Returns whether any Pod is deleted.

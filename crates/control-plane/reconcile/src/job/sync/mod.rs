@@ -63,7 +63,7 @@ pub(crate) struct JobSync<'a> {
     plan: Plan,
 }
 
-/// The status counts that are derived from the current Pods.
+/// The status counts that are derived from the current Pods. Each counts with its slots.
 #[derive(Debug, Clone, Copy)]
 struct LiveCounts {
     active: usize,
@@ -111,7 +111,11 @@ impl<'a> JobSync<'a> {
         if let Some(progress) = &mut tally.progress {
             progress.cancelled = steering::find_cancelled(&extensions);
         }
-        let count = |pod_state| owned.iter().filter(|summary| summary.state == pod_state).count();
+        let count = |pod_state| {
+            pod_summary::count_slots(
+                owned.iter().copied().filter(|summary| summary.state == pod_state),
+            )
+        };
         JobSync {
             job,
             spec,
@@ -124,7 +128,9 @@ impl<'a> JobSync<'a> {
             node_faults: NodeFaults::collect(owned),
             live: LiveCounts {
                 active: count(PodState::Active),
-                ready: owned.iter().filter(|summary| summary.ready).count(),
+                ready: pod_summary::count_slots(
+                    owned.iter().copied().filter(|summary| summary.ready),
+                ),
                 terminating: count(PodState::Terminating),
             },
             tally,
@@ -330,9 +336,11 @@ impl<'a> JobSync<'a> {
         if victims.is_empty() {
             return;
         }
-        self.live.active -= victims.len();
-        self.live.ready -= victims.iter().filter(|summary| summary.ready).count();
-        self.live.terminating += victims.len();
+        let slots = pod_summary::count_slots(victims.iter().copied());
+        self.live.active -= slots;
+        self.live.ready -=
+            pod_summary::count_slots(victims.iter().copied().filter(|summary| summary.ready));
+        self.live.terminating += slots;
         self.plan
             .stages
             .push(Stage::DeletePods { pods: pod_summary::to_references(victims), uncounted });

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobStatus;
-use piecework_batch_api::attempts::is_command;
+use piecework_batch_api::{attempts::is_command, items::batch::slots};
 
 use super::{JobSync, SyncDecision};
 use crate::{
@@ -162,7 +162,7 @@ impl<'a> JobSync<'a> {
             self.plan.push_event(false, reason, message);
         }
         if creates {
-            self.live.active += decision.creations.len();
+            self.live.active += decision.creations.iter().map(slots::count_occupied).sum::<usize>();
             self.plan.stages.push(Stage::CreatePods(decision.creations));
             self.update_live_counts();
             self.planned_status.write_if_changed(

@@ -12,7 +12,7 @@ use std::{io, path::Path};
 use bytes::Bytes;
 use piecework_logs::{RecordEncoder, TextDecoder};
 use piecework_runner::{
-    journal::{FIRST_FRAME, Frame, JOURNAL_FILE, Journal, MIN_CONSUMED_BYTES, Slot},
+    journal::{FIRST_FRAME, Frame, HeaderField, Journal, MIN_CONSUMED_BYTES, format_name},
     plan::{PLAN_FILE, Plan},
 };
 use tokio::{sync::mpsc, time::sleep};
@@ -50,19 +50,18 @@ impl LiveItem {
     ///
     /// Fails if there is no journal, or its batch has not reached the item.
     pub fn open(directory: &Path, index: u32, skipped: u64, consumes: bool) -> io::Result<Self> {
-        let path = directory.join(JOURNAL_FILE);
-        let journal = Journal::open(&path)?;
-        let mut offset = FIRST_FRAME;
         let plan = directory.join(PLAN_FILE);
         let is_batch = plan.exists();
-        if is_batch {
-            for _ in Plan::load(&plan)?.items.iter().take_while(|item| item.index != index) {
-                let mut frames = std::iter::from_fn(|| journal.read_frame(&mut offset));
-                frames
-                    .find(|frame| matches!(frame, Frame::Exit { .. }))
-                    .ok_or(io::ErrorKind::NotFound)?;
-            }
-        }
+        let plan = if is_batch { Plan::load(&plan)? } else { Plan::default() };
+        let position = plan.items.iter().take_while(|item| item.index != index).count();
+        let mut slots = (0..plan.slots.max(1)).map(|slot| directory.join(format_name(slot)));
+        let found = slots.find_map(|path| {
+            let journal = Journal::open(&path).ok()?;
+            // The first item belongs to the first slot, so a reader can wait there for its start.
+            let start = (position == 0).then_some(FIRST_FRAME);
+            Some((start.or_else(|| journal.find_start(position as u32))?, journal, path))
+        });
+        let (offset, journal, path) = found.ok_or(io::ErrorKind::NotFound)?;
         Ok(LiveItem {
             journal,
             watch: LogWatch::new(&path),
@@ -136,7 +135,7 @@ impl LiveItem {
                 }
                 Some(Frame::Freed { bytes }) if bytes <= self.skipped => self.position = bytes,
                 Some(Frame::Freed { .. }) => return Err(freed()),
-                Some(Frame::Release) => {}
+                Some(Frame::Release { .. }) => {}
                 Some(Frame::Exit { .. } | Frame::End) => self.has_ended = true,
                 None if self.find_freed_end() > self.offset => return Err(freed()),
                 None => break,
@@ -168,8 +167,8 @@ impl LiveItem {
     fn consume(&mut self) {
         let (end, bytes) = self.confirmed;
         if self.has_ended {
-            let _ = self.journal.set(Slot::Delivered, (bytes == self.position).into());
-        } else if self.journal.get(Slot::Waiting) == 1 {
+            let _ = self.journal.set(HeaderField::Delivered, (bytes == self.position).into());
+        } else if self.journal.get(HeaderField::Waiting) == 1 {
             if self.find_freed_end() < end {
                 let _ = self.journal.free(self.start..end, bytes);
             }

@@ -89,7 +89,7 @@ impl BufRead for RecordReader {
                 Some(Frame::Output { time, stream, bytes }) => {
                     self.encoder.encode_raw(to_timestamp(time), stream, &bytes, records);
                 }
-                Some(Frame::Release) => {}
+                Some(Frame::Release { .. }) => {}
                 _ => return Err(io::Error::other("the journal was changed or is unreadable")),
             }
         }

@@ -13,7 +13,7 @@ use piecework_batch_api::history::{Attempt, AttemptEntry, OutputState};
 use piecework_logs::{Stream, TextReader};
 use piecework_runner::{
     exit::ItemExit,
-    journal::{Frame, JOURNAL_FILE, Journal, JournalWriter, MIN_CONSUMED_BYTES, Slot},
+    journal::{Frame, HeaderField, JOURNAL_FILE, Journal, JournalWriter, MIN_CONSUMED_BYTES},
     plan::{Plan, PlannedItem},
 };
 
@@ -38,6 +38,7 @@ struct Batch {
     reporter: Reporter,
     writer: JournalWriter,
     tracker: BatchTracker,
+    started: usize,
 }
 
 impl Batch {
@@ -53,7 +54,7 @@ impl Batch {
         let items = (10..10 + count).map(|index| PlannedItem { index, ..Default::default() });
         let plan = Plan {
             items: items.collect(),
-
+            slots: count.min(2) as usize,
             time_slice: Some(std::time::Duration::ZERO),
             ..Plan::default()
         };
@@ -64,11 +65,13 @@ impl Batch {
             tracker: BatchTracker::new(directory.clone(), kind),
             server,
             directory,
+            started: 0,
         }
     }
 
     fn run_item(&mut self, output: &str, code: Option<u8>) {
-        self.writer.record_start().unwrap();
+        self.writer.record_start(self.started).unwrap();
+        self.started += 1;
         self.writer.record_output(Stream::Stdout, output.as_bytes()).unwrap();
         if let Some(code) = code {
             self.writer.record_exit(&ItemExit { code, ..ItemExit::default() }).unwrap();
@@ -147,12 +150,36 @@ async fn released_items_stay_released_and_get_no_result() {
     let mut batch = Batch::new(5);
     batch.run_item("a", Some(0));
     batch.run_item("b", None);
-    batch.writer.append(&Frame::Release).unwrap();
+    batch.writer.append(&Frame::Release { position: None }).unwrap();
     assert_eq!(batch.poll().await, "succeeded=10 released=12-14 running=11");
     batch.tracker = BatchTracker::new(batch.directory.clone(), JournalKind::Batch);
     batch.writer.record_exit(&ItemExit::default()).unwrap();
     batch.run_item("forged", Some(1));
     assert_eq!(batch.finish(Some(false)).await, "succeeded=10,11 released=12-14");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_slot_reports_its_own_items_and_the_stopped_ones_share_a_request() {
+    let mut batch = Batch::new(6);
+    let path = batch.directory.join(piecework_runner::journal::format_name(1));
+    let mut other = JournalWriter::open(&path).unwrap();
+    batch.run_item("slow", None);
+    other.record_start(1).unwrap();
+    other.record_exit(&ItemExit::default()).unwrap();
+    other.append(&Frame::Release { position: Some(3) }).unwrap();
+    other.record_start(2).unwrap();
+    other.record_output(Stream::Stdout, b"live").unwrap();
+    let expected = "succeeded=11 released=13-15 running=10,12";
+    assert_eq!(batch.poll().await, expected);
+    assert_eq!(batch.take_attempts(), ["11 0 "]);
+    assert_eq!(batch.read_live(12, 0, false).await.unwrap(), "live");
+    assert_eq!(batch.read_live(13, 0, false).await, None);
+
+    batch.tracker = BatchTracker::new(batch.directory.clone(), JournalKind::Batch);
+    assert_eq!(batch.finish(None).await, expected);
+    let (requests, entries) = batch.server.take_received();
+    assert_eq!(Vec::from_iter(entries.iter().map(decode_output)), ["slow", "live"]);
+    assert_eq!(requests, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -193,13 +220,13 @@ async fn a_command_keeps_its_output_and_makes_no_progress_until_it_is_recorded()
     for code in [503, 507, 403] {
         batch.server.respond_with(code, 200);
         assert_eq!(batch.poll().await, "");
-        assert_eq!((measure_mib(), batch.open_journal().get(Slot::Acknowledged)), (1, 0));
+        assert_eq!((measure_mib(), batch.open_journal().get(HeaderField::Acknowledged)), (1, 0));
     }
     batch.run_item("next", Some(0));
     batch.server.respond_with(200, 200);
     assert_eq!(batch.poll().await, "succeeded=10,11");
     assert!(batch.take_attempts() == [format!("10 0 {output}"), "11 0 next".into()]);
-    assert_eq!((measure_mib(), batch.open_journal().get(Slot::Acknowledged)), (0, 2));
+    assert_eq!((measure_mib(), batch.open_journal().get(HeaderField::Acknowledged)), (0, 2));
     assert_eq!(batch.read_live(10, 0, false).await, None);
     assert_eq!(batch.read_live(11, 1, false).await.unwrap(), "ext");
 }
@@ -229,7 +256,7 @@ async fn only_long_output_is_freed_and_only_for_a_consumer_without_room() {
         let is_freed = size == long && consumes && is_waiting;
         let mut batch = Batch::with_kind(0, SingleCommand);
         batch.run_item(&"x".repeat(size as usize), None);
-        batch.open_journal().set(Slot::Waiting, is_waiting.into()).unwrap();
+        batch.open_journal().set(HeaderField::Waiting, is_waiting.into()).unwrap();
         // Output that was sent stays until an offset confirms it.
         for (offset, rest) in [(size - 2, "xx"), (size - 2, "xx"), (size, "")] {
             assert_eq!(batch.read_live(0, offset, consumes).await.unwrap(), rest);
@@ -251,14 +278,18 @@ async fn only_long_output_is_freed_and_only_for_a_consumer_without_room() {
 
 #[tokio::test(start_paused = true)]
 async fn forged_frames_affect_only_assigned_items() {
-    let start = Frame::Start { time: u64::MAX };
+    let start = Frame::Start { time: u64::MAX, position: None };
     let exit = Frame::Exit { time: 0, exit: ItemExit::default() };
+    let first = Frame::Start { time: 0, position: Some(0) };
+    let release = Frame::Release { position: Some(1) };
     let unchecked = Frame::Output { time: 0, stream: Stream::Stdout, bytes: vec![1] };
     for (frames, expected, count) in [
         ([&start, &exit].repeat(5), "succeeded=10,11", 2),
         (vec![&start, &exit, &unchecked, &start, &exit], "succeeded=10", 1),
         (vec![&start, &unchecked, &exit], "running=10", 0),
         (vec![&exit, &start, &exit], "", 0),
+        (vec![&first, &exit, &first, &exit], "succeeded=10", 1),
+        (vec![&start, &exit, &start, &release], "succeeded=10 running=11", 1),
     ] {
         let mut batch = Batch::new(2);
         frames.iter().for_each(|frame| batch.writer.append(frame).unwrap());
@@ -279,7 +310,7 @@ fn values_are_substituted_once() {
 async fn an_item_cannot_start_before_the_previous_one_ended() {
     let mut batch = Batch::new(2);
     batch.run_item("", Some(0));
-    batch.writer.append(&Frame::Start { time: 1 }).unwrap();
+    batch.writer.append(&Frame::Start { time: 1, position: None }).unwrap();
     batch.finish(Some(false)).await;
     let entries = batch.server.take_received().1;
     assert_eq!(entries[1].attempt.started_at, Some(entries[0].attempt.finished_at));

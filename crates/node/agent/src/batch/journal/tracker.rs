@@ -14,7 +14,7 @@ use piecework_batch_api::{
     items::batch::Progress,
 };
 use piecework_client::clock::{Clock, SystemClock};
-use piecework_runner::journal::Slot;
+use piecework_runner::journal::HeaderField;
 use piecework_runtime::log_rotation::COMPRESSION_LEVEL;
 use tokio::time::Instant;
 use zstd::bulk::Compressor;
@@ -55,7 +55,7 @@ pub struct BatchTracker {
     gpu_samples: GpuSamples,
 }
 
-/// Consecutive finished items.
+/// Finished items.
 #[derive(Default)]
 struct ItemPage {
     /// Items with their compressed output, for one request.
@@ -63,6 +63,19 @@ struct ItemPage {
     /// An item whose output needs a request of its own.
     large: Option<(Attempt, ItemOutput)>,
     has_more: bool,
+}
+
+impl ItemPage {
+    async fn store(&mut self, reporter: &Reporter, job: &Report) -> Result<(), RequestError> {
+        if !self.inline.is_empty() {
+            reporter.store_many(job, &self.inline).await?;
+            self.inline.clear();
+        }
+        if let Some(item) = self.large.clone() {
+            report_alone(reporter, job, item).await?;
+        }
+        Ok(())
+    }
 }
 
 impl BatchTracker {
@@ -108,7 +121,7 @@ impl BatchTracker {
             && Instant::now() < deadline
         {}
         let read = |reader: &mut JournalReader| {
-            Ok([Slot::Waiting, Slot::Paused].map(|slot| reader.journal.get(slot) == 1))
+            Ok([HeaderField::Waiting, HeaderField::Paused].map(|field| reader.has_flag(field)))
         };
         match self.with_reader(read).await.unwrap_or_default() {
             [true, true] => Err(RequestError::NoRoom(PAUSED_MESSAGE.into())),
@@ -137,18 +150,23 @@ impl BatchTracker {
         if self.lacks_end(&container.attempt) {
             return Ok(false);
         }
-        let exit = container.attempt.clone();
-        match self.with_reader(move |reader| Ok(reader.read_last(&exit))).await.flatten() {
-            Some((attempt, output)) if self.awaits_reader(&attempt, &output) => {
-                return Err(RequestError::Transient(
-                    "its reader has not received all of it".into(),
-                ));
-            }
-            Some(item) => report_alone(reporter, container, item).await?,
-            None if self.progress.count_finished() == 0 => {
-                reporter.report(container.clone(), log.to_owned()).await;
-            }
-            None => {}
+        let mut last = self.read_last(container).await;
+        if last.iter().any(|(attempt, output)| self.awaits_reader(attempt, output)) {
+            return Err(RequestError::Transient("its reader has not received all of it".into()));
+        }
+        if last.is_empty() && self.progress.count_finished() == 0 {
+            reporter.report(container.clone(), log.to_owned()).await;
+        }
+        while !last.is_empty() {
+            let fill = move || {
+                let mut rest = last.into_iter();
+                fill_page(&mut rest).map(|page| (page, Vec::from_iter(rest)))
+            };
+            let filled = disk::run_blocking(fill).await.flatten();
+            let (mut page, rest) =
+                filled.map_err(|error| RequestError::Transient(error.to_string()))?;
+            page.store(reporter, container).await?;
+            last = rest;
         }
         if let Some((reader, result)) = self.reader.as_mut().zip(has_succeeded) {
             reader.finish_running(result, container.attempt.finished_at);
@@ -157,12 +175,17 @@ impl BatchTracker {
         Ok(true)
     }
 
+    async fn read_last(&mut self, container: &Report) -> Vec<(Attempt, ItemOutput)> {
+        let exit = container.attempt.clone();
+        self.with_reader(move |reader| Ok(reader.read_last(&exit))).await.unwrap_or_default()
+    }
+
     /// Returns whether the journal must stay for a `run` that is still reading it. If output was
     /// freed for lack of room, no record will have it, so the journal has the only copy of the rest.
     fn awaits_reader(&mut self, attempt: &Attempt, output: &ItemOutput) -> bool {
         attempt.output == OutputState::Dropped
             && attempt.has_succeeded()
-            && output.journal.get(Slot::Delivered) == 0
+            && output.journal.get(HeaderField::Delivered) == 0
             && self.ended_at.get_or_insert_with(Instant::now).elapsed() < CONSUMER_TIMEOUT
     }
 
@@ -172,7 +195,7 @@ impl BatchTracker {
             return !self.reader.as_ref().is_some_and(JournalReader::has_ended);
         }
         let has_error = container.reason == "Error" && matches!(container.exit_code, Some(1..128));
-        has_error && self.reader.as_ref().is_some_and(JournalReader::is_cut)
+        has_error && self.reader.as_ref().is_some_and(|reader| reader.count_open_slots() > 0)
     }
 
     /// Returns whether every item before the one that ended with the container is acknowledged.
@@ -194,8 +217,8 @@ impl BatchTracker {
     /// Reports the current item without waiting for room in the history. Its output goes to the
     /// spool, if the disk has room for it.
     pub async fn spool_last(&mut self, reporter: &Reporter, container: Report) {
-        let exit = container.attempt.clone();
-        let last = self.with_reader(move |reader| Ok(reader.read_last(&exit))).await.flatten();
+        // The items of several slots never fail with their container.
+        let last = self.read_last(&container).await.pop();
         let Some((attempt, output)) =
             last.filter(|(_, output)| reporter.can_spool(output.frames.end - output.frames.start))
         else {
@@ -210,19 +233,26 @@ impl BatchTracker {
         reporter.report_with(container.with_attempt(attempt), open).await;
     }
 
-    /// Reports the end of the container as that of the current item, whose output is lost.
+    /// Reports the end of the container as that of the current items, whose output is lost.
     async fn report_without_output(&self, reporter: &Reporter, mut container: Report) {
         let attempt = &mut container.attempt;
-        if self.kind == JournalKind::Batch {
-            let Some(index) = self.progress.running else { return };
-            attempt.index = Some(index);
-            attempt.input = None;
-            // The container's peak can be that of an earlier item.
-            attempt.peak_gpu_memory_bytes = None;
-            attempt.gpu_memory_total_bytes = None;
-        }
         attempt.output = OutputState::Lost;
-        reporter.report_with(container, |_| Output::EMPTY).await;
+        if self.kind != JournalKind::Batch {
+            return reporter.report_with(container, |_| Output::EMPTY).await;
+        }
+        attempt.input = None;
+        // The container's peak can be that of an earlier item.
+        attempt.peak_gpu_memory_bytes = None;
+        attempt.gpu_memory_total_bytes = None;
+        for index in Vec::from_iter(self.progress.running.iter()) {
+            container.attempt.index = Some(index);
+            reporter.report_with(container.clone(), |_| Output::EMPTY).await;
+        }
+    }
+
+    /// Returns whether a slot can become free while its Pod goes on.
+    pub fn has_several_busy_slots(&self) -> bool {
+        self.reader.as_ref().is_some_and(|reader| reader.count_open_slots() > 1)
     }
 
     /// Returns whether the runner may yet release items, for which idle slots would be waiting.
@@ -245,17 +275,14 @@ impl BatchTracker {
         let is_repeated = self.page.is_some();
         if !is_repeated {
             let shared = identity.attempt.clone();
-            self.page = self.with_reader(move |reader| read_page(reader, &shared)).await;
+            let read = move |reader: &mut JournalReader| {
+                fill_page(&mut std::iter::from_fn(|| reader.read_finished(&shared)))
+            };
+            self.page = self.with_reader(read).await;
         }
         let Some(page) = &mut self.page else { return Ok(false) };
         let has_items = is_repeated || !page.inline.is_empty() || page.large.is_some();
-        if !page.inline.is_empty() {
-            reporter.store_many(identity, &page.inline).await?;
-            page.inline.clear();
-        }
-        if let Some(item) = page.large.clone() {
-            report_alone(reporter, identity, item).await?;
-        }
+        page.store(reporter, identity).await?;
         let has_more = page.has_more || is_repeated;
         self.page = None;
         if let Some(reader) = &self.reader {
@@ -312,7 +339,7 @@ async fn report_alone(
     let journal = output.journal.clone();
     let bytes = output.frames.end - output.frames.start;
     match reporter.store(&report, bytes, move || output.open()).await {
-        Err(RequestError::NoRoom(_)) if journal.get(Slot::Delivered) == 1 => {
+        Err(RequestError::NoRoom(_)) if journal.get(HeaderField::Delivered) == 1 => {
             attempt.output = OutputState::Dropped;
             reporter.store_many(job, &[(attempt, Vec::new())]).await
         }
@@ -320,13 +347,13 @@ async fn report_alone(
     }
 }
 
-fn read_page(reader: &mut JournalReader, identity: &Attempt) -> io::Result<ItemPage> {
+fn fill_page(items: &mut impl Iterator<Item = (Attempt, ItemOutput)>) -> io::Result<ItemPage> {
     let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
     compressor.include_checksum(true)?;
     let mut page = ItemPage::default();
     let mut bytes = 0;
     while !page.has_more
-        && let Some((attempt, output)) = reader.read_finished(identity)
+        && let Some((attempt, output)) = items.next()
     {
         match output.compress_inline(&mut compressor) {
             Some(frame) => {
@@ -341,5 +368,7 @@ fn read_page(reader: &mut JournalReader, identity: &Attempt) -> io::Result<ItemP
         }
         page.has_more = page.large.is_some() || bytes >= MAX_BATCH_REPORT_BYTES;
     }
+    // The slots were read one after the other.
+    page.inline.sort_by_key(|(attempt, _)| attempt.finished_at);
     Ok(page)
 }

@@ -130,6 +130,7 @@ fn read_number(directory: &Path, files: [&str; 2]) -> Option<u64> {
 }
 
 /// Recognizes the OOM kill of a program that has no memory cgroup of its own.
+#[derive(Clone)]
 pub struct SharedOomCounter {
     file: PathBuf,
     kills: u64,

@@ -1,0 +1,101 @@
+//! Runs several items at once, by forking a supervisor for each slot (ADR 0050).
+//!
+//! Each is the subreaper of its own item, and has its own journal. The first process only passes
+//! signals on and combines their exits. If it ends early, they kill their items.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Seek, Write},
+    time::Duration,
+};
+
+use libc::{SIGSTOP, SIGTERM, SIGTSTP};
+use nix::{
+    sys::prctl,
+    unistd::{ForkResult, getpid, getppid},
+};
+use piecework_runtime::{HostProcess, host::process};
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use crate::{
+    exit::{ExitCause, ItemExit},
+    plan::Plan,
+    queue::ItemQueue,
+    signals::Signals,
+    sys,
+};
+
+/// Calls `run_slot` with the number of each slot, in a process of its own, and returns the exit of
+/// the container.
+pub fn run(
+    plan: &Plan,
+    queue: &ItemQueue,
+    run_slot: impl Fn(usize) -> io::Result<ItemExit>,
+) -> io::Result<ItemExit> {
+    let mut signals = Signals::open(plan)?;
+    let mut running = BTreeMap::new();
+    let mut summary = ItemExit::default();
+    let mut started = 0;
+    loop {
+        let is_halted = signals.stop_signal.is_some() || signals.is_paused;
+        if started == 0 || (started < plan.slots && !is_halted && !queue.is_empty()?) {
+            let (pid, result) = start(|| run_slot(started))?;
+            running.insert(pid, result);
+            started += 1;
+        } else if running.is_empty() {
+            return Ok(summary);
+        } else {
+            signals.wait(Duration::MAX);
+        }
+        while let Some(signal) = signals.receive()? {
+            let signal = if signal == SIGSTOP { SIGTSTP } else { signal };
+            for pid in running.keys() {
+                sys::send_signal(*pid, signal);
+            }
+        }
+        while let Ok(Some(child)) = sys::try_reap() {
+            let Some(result) = running.remove(&child.pid) else { continue };
+            let exit = read_exit(result, child.exit_code);
+            match exit.cause {
+                _ if signals.stop_signal.is_some() => {}
+                // An item runs again only once its Pod has ended, so the others have to end too.
+                ExitCause::RunnerFailed | ExitCause::DiskFull => return Ok(exit),
+                ExitCause::Stopped => _ = sys::send_signal(getpid().as_raw(), SIGTERM),
+                _ => {}
+            }
+            let code = summary.code.max(exit.code);
+            if exit.cause != ExitCause::Exited
+                && matches!(summary.cause, ExitCause::Exited | ExitCause::ProgramNotFound)
+            {
+                summary = exit;
+            }
+            summary.code = code;
+        }
+    }
+}
+
+/// Returns the PID of a new slot, and the file in which it leaves its exit.
+fn start(run_slot: impl FnOnce() -> io::Result<ItemExit>) -> io::Result<(i32, File)> {
+    let mut result = File::from(memfd_create("exit", MemfdFlags::CLOEXEC)?);
+    let parent = getpid();
+    if let ForkResult::Parent { child } = process::fork()? {
+        return Ok((child.as_raw(), result));
+    }
+    let run = || -> io::Result<ItemExit> {
+        prctl::set_child_subreaper(true)?;
+        prctl::set_pdeathsig(HostProcess::ORPHANED_SIGNAL)?;
+        if getppid() == parent { run_slot() } else { Err(io::Error::other("its runner has ended")) }
+    };
+    let exit = run().unwrap_or_else(|error| ItemExit::from_error(&error));
+    let _ = result.write_all(&serde_json::to_vec(&exit).unwrap_or_default());
+    process::exit(0)
+}
+
+fn read_exit(mut result: File, code: u8) -> ItemExit {
+    let json = result.rewind().and_then(|()| io::read_to_string(&result)).unwrap_or_default();
+    serde_json::from_str(&json).unwrap_or_else(|_| {
+        let message = format!("The supervisor of an item ended with exit code {code}");
+        ItemExit::from_error(&io::Error::other(message))
+    })
+}
