@@ -164,28 +164,30 @@ fn a_service_that_a_job_has_crashed_fails_the_run_even_if_it_recovers() {
 }
 
 #[host_test(Root)]
-fn only_a_service_that_keeps_something_gets_time_to_stop() {
+fn services_get_time_to_stop_only_if_one_keeps_something() {
     let project = Project::new();
     let shared = project.0.path().display();
-    let script = |name: &str, end: &str| {
-        format!("trap 'sleep 2; {end}; exit' TERM; echo {name} up; httpd -p 8080; sleep 99 & wait")
+    let build = |name: &str, seconds: u8, end: &str| {
+        // The pause is work that fits into the grace period of three seconds.
+        let trap = format!("trap 'sleep {seconds}; {end}; exit' TERM");
+        service("StatefulSet", name, &format!("{trap}; echo up; httpd -p 8080; sleep 99 & wait"))
     };
+    let read_log = |pod| check(&project.command(&["logs", pod]).output().unwrap(), 0, &[]);
     let job = annotated_job("work", "", "true");
-    let cache = service("StatefulSet", "cache", &script("cache", "echo cache stopped"));
+    let cache = build("cache", 2, "echo stopped");
     check(&project.run_from_stdin(&[cache, job.clone()]), 0, &["cache deleted"]);
-    let logs = project.command(&["logs", "cache-0"]).output().unwrap();
-    let logs = check(&logs, 0, &[]);
-    assert!(logs.contains("cache up") && !logs.contains("cache stopped"), "{logs}");
+    let log = read_log("cache-0");
+    assert!(log.contains("up") && !log.contains("stopped"), "{log}");
 
     let volume = format!("volumes: [{{name: v, hostPath: {{path: {shared}}}}}]\n      containers:");
-    let database = service("StatefulSet", "db", &script("db", "touch /v/flushed"))
+    let mount = "volumeMounts: [{name: v, mountPath: /v}]\n        readinessProbe:";
+    let database = build("db", 1, "touch /v/flushed")
         .replace("containers:", &volume)
-        .replace(
-            "readinessProbe:",
-            "volumeMounts: [{name: v, mountPath: /v}]\n        readinessProbe:",
-        );
-    check(&project.run_from_stdin(&[database, job]), 0, &["db deleted"]);
+        .replace("readinessProbe:", mount);
+    let shipper = build("shipper", 1, "echo stopped");
+    check(&project.run_from_stdin(&[database, shipper, job]), 0, &["db deleted"]);
     assert!(project.0.path().join("flushed").exists());
+    assert!(read_log("shipper-0").contains("stopped"));
 }
 
 #[host_test(Root)]

@@ -69,8 +69,8 @@ pub const SERVICE_STEADY_TIME: Duration = Duration::from_secs(60);
 /// Time for nodes to install the forwarding rules of new endpoints, which the API does not show.
 pub const SERVICE_SETTLE_DELAY: Duration = Duration::from_millis(500);
 
-/// Replaces that delay and [`SERVICE_FINAL_DELAY`] on a temporary server, whose only node reports
-/// an exit at once, and installs its rules before it starts a Pod.
+/// Replaces that delay on a temporary server, whose only node installs its rules before it starts a
+/// Pod. It also replaces [`SERVICE_FINAL_DELAY`] there if no Job can have reached a service.
 pub const TEMPORARY_SERVICE_DELAY: Duration = Duration::from_millis(300);
 
 /// The longest grace period of a service's Pods at the end of a run.

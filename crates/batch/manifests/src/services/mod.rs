@@ -67,8 +67,6 @@ struct ServiceWorkload {
     applied: Value,
     /// `false` if it existed before the run.
     is_created: bool,
-    /// See [`Services::is_temporary`].
-    is_temporary: bool,
     readiness: Readiness,
     /// Restarts before the current stage, whose cause an earlier Job may have removed.
     earlier_restarts: Option<Restarts>,
@@ -99,7 +97,6 @@ impl Services {
             object,
             applied,
             is_created,
-            is_temporary: self.is_temporary,
             readiness: Readiness::Unknown,
             earlier_restarts: None,
             first_crash: None,
@@ -137,11 +134,13 @@ impl Services {
         reporter: &dyn Reporter,
     ) -> Result<(), Failure> {
         let next = Next::Jobs(job_pods, &Cell::new(Instant::now()));
+        let delay = if self.is_temporary { TEMPORARY_SERVICE_DELAY } else { SERVICE_SETTLE_DELAY };
         let waits = self.workloads.iter_mut().map(async |workload| {
             workload.earlier_restarts = None;
             let started = Instant::now();
             if !matches!(workload.readiness, Readiness::Ready(_))
-                && let Some(reason) = workload.wait_until_ready(client, next, reporter).await?
+                && let Some(reason) =
+                    workload.wait_until_ready(client, next, delay, reporter).await?
             {
                 workload.readiness = Readiness::NotReady;
                 reporter.report(&format!(
@@ -167,13 +166,26 @@ impl Services {
         reporter: &dyn Reporter,
     ) -> Result<(), Failure> {
         let next = Next::End(self.timeout.unwrap_or(SERVICE_FINAL_TIMEOUT));
+        let is_isolated = self.is_temporary && !self.may_depend_on_jobs(client).await;
+        let delay = if is_isolated { TEMPORARY_SERVICE_DELAY } else { SERVICE_FINAL_DELAY };
         let waits = self.workloads.iter_mut().map(async |workload| {
             workload.earlier_restarts = None;
-            let problem = workload.wait_until_ready(client, next, reporter).await?;
+            let problem = workload.wait_until_ready(client, next, delay, reporter).await?;
             let name = workload.object.qualified_name();
             Ok::<_, Failure>(problem.map(|problem| Failure::usage(format!("{name} {problem}"))))
         });
         Failure::combine(try_join_all(waits).await?.into_iter().flatten().collect())
+    }
+
+    /// Returns whether a Job can have reached a service, which may pass that on to the others.
+    async fn may_depend_on_jobs(&self, client: &ApiClient) -> bool {
+        for workload in &self.workloads {
+            let Ok(state) = ServiceState::read(client, &workload.object).await else { return true };
+            if state.is_exposed(client).await {
+                return true;
+            }
+        }
+        false
     }
 
     /// Reports crashes while `jobs` run, and returns an error if a service they use keeps crashing.
@@ -196,11 +208,12 @@ impl Services {
 }
 
 impl ServiceWorkload {
-    /// Returns why it has stopped waiting, unless the service is ready or gone.
+    /// Returns why it has stopped waiting, unless the service is gone or has been ready for `delay`.
     async fn wait_until_ready(
         &mut self,
         client: &ApiClient,
         next: Next<'_>,
+        delay: Duration,
         reporter: &dyn Reporter,
     ) -> Result<Option<String>, Failure> {
         let name = self.object.qualified_name();
@@ -288,13 +301,7 @@ impl ServiceWorkload {
                     }
                 }
             }
-            sleep(match next {
-                _ if !is_ready => SERVICE_POLL_INTERVAL,
-                _ if self.is_temporary => TEMPORARY_SERVICE_DELAY,
-                Next::Jobs(..) => SERVICE_SETTLE_DELAY,
-                Next::End(_) => SERVICE_FINAL_DELAY,
-            })
-            .await;
+            sleep(if is_ready { delay } else { SERVICE_POLL_INTERVAL }).await;
         }
     }
 

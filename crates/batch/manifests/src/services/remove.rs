@@ -32,12 +32,18 @@ impl Services {
             let options = json!({"preconditions": {"uid": uid}});
             report(describe_removal(object, client.delete(&path, &options)).await);
         }
+        // One service may hand its data to another as it stops.
+        let mut is_patient = !self.is_temporary;
+        for workload in &self.workloads {
+            let pods = list_pods(client, &workload.applied).await;
+            is_patient |= !pods.is_ok_and(|pods| !pods.iter().any(needs_time_to_stop));
+        }
         let removals = self.workloads.iter().map(async |workload| {
             let name = workload.object.qualified_name();
             if !workload.is_created {
                 return Ok(format!("{name} existed before this run and keeps running"));
             }
-            describe_removal(&workload.object, workload.remove(client)).await
+            describe_removal(&workload.object, workload.remove(client, is_patient)).await
         });
         join_all(removals).await.into_iter().for_each(report);
         if !self.definitions.is_empty() && self.workloads.iter().any(|each| each.is_created) {
@@ -66,18 +72,20 @@ async fn describe_removal<T>(
 }
 
 impl ServiceWorkload {
-    async fn remove(&self, client: &ApiClient) -> Result<(), Failure> {
+    /// Unless it `is_patient`, waits only briefly after the Pods were asked to stop.
+    async fn remove(&self, client: &ApiClient, is_patient: bool) -> Result<(), Failure> {
         let path = self.object.path();
         let uid = &self.applied["metadata"]["uid"];
         let options = json!({"propagationPolicy": "Foreground", "preconditions": {"uid": uid}});
         client.delete(&path, &options).await?;
-        let mut has_waited = false;
+        let mut are_stopping = false;
         while client.get(&path).await?["metadata"]["uid"] == *uid {
-            let pods = list_pods(client, &self.applied).await?;
-            // The end of the server kills them, and records their logs.
-            if self.is_temporary && has_waited && !pods.iter().any(needs_time_to_stop) {
+            if are_stopping && !is_patient {
+                // The end of the server kills them, and records their logs.
                 break;
             }
+            let pods = list_pods(client, &self.applied).await?;
+            are_stopping = pods.iter().all(|pod| pod["metadata"]["deletionTimestamp"].is_string());
             // A process that ignores SIGTERM would otherwise hold up the run for 30 seconds.
             for pod in pods {
                 let metadata = &pod["metadata"];
@@ -91,14 +99,13 @@ impl ServiceWorkload {
                 }
             }
             sleep(SERVICE_POLL_INTERVAL).await;
-            has_waited = true;
         }
         Ok(())
     }
 }
 
 /// Returns whether a Pod can write something that outlives it, or has a hook for its end.
-fn needs_time_to_stop(pod: &Value) -> bool {
+pub(super) fn needs_time_to_stop(pod: &Value) -> bool {
     let spec = &pod["spec"];
     let mut containers = items(&spec["initContainers"]).chain(items(&spec["containers"]));
     items(&spec["volumes"]).any(|volume| PASSING_VOLUMES.iter().all(|kind| volume[kind].is_null()))

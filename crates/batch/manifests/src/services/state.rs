@@ -16,6 +16,7 @@ use piecework_jobs::{
 };
 use serde_json::{Value, json};
 
+use super::remove::needs_time_to_stop;
 use crate::{
     check::providers::find_kind,
     fields::{items, list_containers, matches_selector, read_group_kind},
@@ -284,6 +285,16 @@ impl ServiceState {
                 && matches_selector(service, |key, value| labels[key] == *value)
         });
         selecting.map(|service| name(service).to_owned()).collect()
+    }
+
+    /// Returns whether a Service or a lasting volume leads to the Pods, or a probe watches them.
+    pub async fn is_exposed(&self, client: &ApiClient) -> bool {
+        let has_probe = |container: &Value| {
+            container["readinessProbe"].is_object() || container["livenessProbe"].is_object()
+        };
+        list_containers(&self.workload).any(has_probe)
+            || self.pods.iter().any(needs_time_to_stop)
+            || !self.list_service_names(client).await.is_empty()
     }
 
     /// Returns `false` while a ready Pod is missing from the endpoints of one of its Services.
