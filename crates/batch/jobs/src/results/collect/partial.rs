@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::staging::ignore_contents;
@@ -23,6 +24,8 @@ pub struct PartialDirectory {
     /// Closed first, because NFS cannot remove a directory with an open file.
     lock: File,
     directory: TempDir,
+    /// `syncfs` reports a failed write only once, but the file may be that of a later caller.
+    synced: Mutex<rustix::io::Result<()>>,
 }
 
 impl PartialDirectory {
@@ -39,7 +42,7 @@ impl PartialDirectory {
             fs::rename(unlocked, directory.path().join(LOCK_FILE))?;
         }
         ignore_contents(directory.path())?;
-        Ok(Self { lock, directory })
+        Ok(Self { lock, directory, synced: Mutex::new(Ok(())) })
     }
 
     /// Returns the directory's path.
@@ -57,7 +60,9 @@ impl PartialDirectory {
         // Not every network filesystem passes `syncfs` on to its server.
         if files.len() > MAX_SINGLE_SYNCS && !piecework_fs::is_network_file(&self.lock) {
             // It reports the failed writes since this descriptor was opened.
-            return Ok(rustix::fs::syncfs(&self.lock)?);
+            let mut synced = self.synced.lock();
+            *synced = synced.and_then(|()| rustix::fs::syncfs(&self.lock));
+            return Ok((*synced)?);
         }
         files.iter().try_for_each(|path| File::open(path)?.sync_data())
     }
@@ -77,5 +82,19 @@ impl PartialDirectory {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_sync_also_fails_the_later_ones() {
+        let parent = tempfile::tempdir().unwrap();
+        let partial = PartialDirectory::create(parent.path()).unwrap();
+        let files = vec![PathBuf::new(); MAX_SINGLE_SYNCS + 1];
+        *partial.synced.lock() = Err(rustix::io::Errno::IO);
+        assert!(partial.sync(&files).is_err() && partial.sync(&files).is_err());
     }
 }
