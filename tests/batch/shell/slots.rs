@@ -57,28 +57,59 @@ fn an_interrupt_reaches_every_slot_once_and_names_its_item(account: Account) {
 fn each_slot_has_its_own_timeout_and_memory() {
     Shell::new(Account::Root).check(
         r#"
-        # The pauses let both items be sampled while the second holds its memory.
-        echo 'case $1 in 2) { head -c 200M /dev/zero; sleep 2; } | tail > /dev/null;;' > item
-        echo '1) sleep 999;; 3) sleep 3;; esac; echo $1' >> item
-        exits 1 piecework run --name a --host --array 1-6 -j 3 --timeout 12s -k -- sh item {}
-        xargs < out | equals '2 3 4 5 6'
-        piecework why a | grep '1 item failed with DeadlineExceeded'
-        exits 1 piecework results a -o json
-        grep -cE '"peakMemoryBytes": [0-9]{9}' out | equals 1
+        # The pauses let both items be sampled while the first holds its memory.
+        echo '{ head -c $1M /dev/zero; touch $1; until [ -e 200 ]; do sleep 0.05; done' > item
+        echo 'sleep 1; } | tail > /dev/null' >> item
+        piecework run --name a --host --each size=200,1 -j 2 -- sh item {}
+        piecework results a -o json | grep -cE '"peakMemoryBytes":[0-9]{9}' | equals 1
+        exits 1 piecework run --name b --host --array 1-3 -j 2 --timeout 1s -- sleep 99{}
+        piecework why b | grep '3 items failed with DeadlineExceeded'
         "#,
     );
 }
 
 #[host_test(Root)]
-fn items_run_alone_after_a_supervisor_was_killed() {
+fn a_killed_supervisor_interrupts_only_its_own_item() {
     Shell::new(Account::Root).check(
         r#"
-        echo '[ -e again ] && echo $1 && exit; touch up.$1; [ $1 = 1 ] && exec sleep 9$2' > item
-        echo 'until [ -e up.1 ]; do sleep 0.05; done; touch again' >> item
-        echo 'kill -KILL $PPID; exec sleep 9$2' >> item
-        piecework run --name a --host --array 1-2 -j 2 -k -- sh item {} $$ | xargs | equals '1 2'
-        exits 1 pgrep -fx "sleep 9$$"
-        piecework history a -o json | grep -c '"reason": "RunnerFailed"' | equals 2
+        cat > item << 'END'
+            echo $1 >> started
+            if [ $1 = 1 ]; then
+                until [ -e again ] && ! pgrep -fx "sleep 9$2" > /dev/null; do sleep 0.05; done
+            elif [ ! -e again ]; then
+                sleep 9$2 &
+                until pgrep -fx "sleep 9$2" > /dev/null; do sleep 0.05; done
+                touch again; kill -KILL $PPID; wait
+            fi
+            echo $1
+END
+        piecework run --name a --host --array 1-2 -j 2 -k -- sh item {} $$ > out
+        xargs < out | equals '1 2'
+        sort started | xargs | equals '1 2 2'
+        piecework history a | grep -c RunnerFailed | equals 1
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn a_hangup_of_one_supervisor_gives_no_item_the_exit_code_of_another() {
+    Shell::new(Account::Root).check(
+        r#"
+        echo '[ $1 = 1 ] && exit 3; [ -e again ] && exit' > item
+        echo 'touch again; kill -HUP $PPID; sleep 999' >> item
+        exits 1 piecework run --host --array 1-2 -j 2 -- sh item {}
+        grep '1 of 2 succeeded, 1 failed' err
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn a_low_limit_on_descriptors_loses_and_repeats_no_item() {
+    Shell::new(Account::Root).check(
+        r#"
+        ulimit -Sn 100
+        piecework run --host --array 1-60 -j 60 -- sh -c 'echo {} >> started; exec sleep 0.$0' 5
+        sort -n started | cmp <(seq 60) -
         "#,
     );
 }
@@ -99,7 +130,7 @@ fn the_items_of_all_slots_end_with_a_killed_run(account: Account) {
 }
 
 #[host_test(Root, KernelFile("/sys/fs/cgroup/memory/memory.limit_in_bytes"))]
-fn an_oom_kill_fails_only_the_item_that_it_ends() {
+fn an_oom_kill_fails_its_item_whatever_the_exit_code_and_no_other() {
     Shell::new(Account::Root).check(
         r#"
         outer=/sys/fs/cgroup/memory$(sed -n 's/.*:memory://p' /proc/self/cgroup)
@@ -108,11 +139,12 @@ fn an_oom_kill_fails_only_the_item_that_it_ends() {
         echo 600M > $limited/memory.limit_in_bytes
         echo 0 > $limited/memory.swappiness
         echo $$ > $limited/tasks
-        echo 'echo $1 >> started; case $1 in 1) until [ -e go ]; do sleep 0.05; done;;' > item
-        echo '2) exec tail /dev/zero;; 3) touch go;; esac' >> item
+        echo 'case $1 in 1) until [ -e go ]; do sleep 0.05; done;;' > item
+        echo '2) tail /dev/zero | cat;; 3) touch go;; esac' >> item
         exits 1 piecework run --name a --host --array 1-3 -j 2 -- sh item {}
-        piecework why a | grep '1 item failed with OOMKilled'
-        sort started | xargs | equals '1 2 3'
+        grep '2 of 3 succeeded' err
+        piecework why a | grep '1 item failed with OOMKilled.*index 2'
+        piecework history a | grep PodOutOfMemory
         "#,
     );
 }

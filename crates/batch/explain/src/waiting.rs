@@ -94,7 +94,12 @@ fn note_running_items(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let running = snapshot.pods.iter().filter(|pod| phase(pod) == "Running");
     let attempts = running.flat_map(|pod| match PodItems::from_pod(pod) {
         Some(batch) => batch.build_current(&identify_pod(pod)),
-        None => vec![identify_pod(pod)],
+        None => {
+            let main = find_main_container(pod).map(|main| &main.name);
+            let status = container_statuses(pod).find(|status| Some(&status.name) == main);
+            let exit = status.and_then(|status| status.state.as_ref()?.terminated.as_ref());
+            Vec::from_iter(exit.is_none().then(|| identify_pod(pod)))
+        }
     });
     let mut items = Vec::from_iter(attempts.filter_map(|one| Some((one.index?, one.input))));
     items.sort();

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io,
-    os::unix::fs::FileExt,
+    os::{fd::RawFd, unix::fs::FileExt},
     path::{Path, PathBuf},
 };
 
@@ -39,6 +39,14 @@ impl PassedFiles {
     /// Returns the path of a file that only a host process can have.
     pub fn find(&self, name: &str) -> Option<PathBuf> {
         self.0.get(name).cloned()
+    }
+
+    /// Closes the descriptor of a file that this process will not use.
+    pub fn close(&self, name: &str) {
+        let number = self.0.get(name).and_then(|path| path.file_name()?.to_str());
+        if let Some(descriptor) = number.and_then(|text| text.parse::<RawFd>().ok()) {
+            let _ = nix::unistd::close(descriptor);
+        }
     }
 
     /// Returns the path of a file that is either passed or mounted.

@@ -16,6 +16,7 @@ use crate::{
 /// The positions from 1 on. Position 0 belongs to the first slot.
 pub struct ItemQueue {
     length: usize,
+    slots: usize,
     /// How many have been taken, unless there are several slots.
     taken: Cell<usize>,
     /// An empty file whose offset is that number. Forks share it, and a seek is atomic.
@@ -26,7 +27,7 @@ impl ItemQueue {
     pub fn new(plan: &Plan) -> io::Result<Self> {
         let shared = (plan.slots > 1).then(|| memfd_create("queue", MemfdFlags::CLOEXEC));
         let shared = shared.transpose()?.map(File::from);
-        Ok(Self { length: plan.items.len(), taken: Cell::new(0), shared })
+        Ok(Self { length: plan.items.len(), slots: plan.slots, taken: Cell::new(0), shared })
     }
 
     pub fn is_empty(&self) -> io::Result<bool> {
@@ -36,6 +37,11 @@ impl ItemQueue {
     /// Returns the position of the next item, which no other slot gets.
     pub fn take(&self) -> io::Result<Option<usize>> {
         self.advance(1)
+    }
+
+    /// Returns whether as many items have been taken as there are slots.
+    pub fn has_filled_slots(&self) -> io::Result<bool> {
+        Ok(self.advance(0)?.is_none_or(|position| position >= self.slots))
     }
 
     /// Leaves the items that no slot has taken to other Pods.

@@ -80,7 +80,6 @@ struct Runner<'a> {
     plan: &'a Plan,
     files: &'a PassedFiles,
     shared: Shared,
-    /// Set if an OOM kill in the container can only concern the running item.
     oom_kills: Option<OomCounter>,
     shared_oom: Option<SharedOomCounter>,
 }
@@ -92,7 +91,7 @@ fn run_plan(
     files: &PassedFiles,
     message: Option<&TerminationMessage>,
 ) -> io::Result<ItemExit> {
-    let oom_kills = OomCounter::open(files).filter(|_| plan.slots <= 1);
+    let oom_kills = OomCounter::open(files);
     // For a single item, the shim detects OOM kills in a shared cgroup.
     let shares_cgroup = !plan.items.is_empty() && oom_kills.is_none();
     let shared_oom = shares_cgroup.then(SharedOomCounter::open).flatten();
@@ -111,6 +110,10 @@ fn run_slot(
     message: Option<&TerminationMessage>,
 ) -> io::Result<ItemExit> {
     let Runner { command, plan, files, .. } = *runner;
+    // The journals of other slots would count towards the caller's limit on descriptors.
+    for other in (0..plan.slots).filter(|other| *other != slot) {
+        files.close(&format_name(other));
+    }
     let directory =
         plan.files.as_ref().map(|planned| WorkDirectory::open(planned, &plan.relocation, files));
     let control = plan.has_control.then(|| ControlReader::open(&files.locate(CONTROL_FILE)));
@@ -120,7 +123,9 @@ fn run_slot(
     let journal = plan.has_journal.then(|| JournalWriter::open(&files.locate(&format_name(slot))));
     let mut journal = journal.transpose()?;
     let mut exit = run_items(runner, slot, &mut supervisor, message, &mut journal)?;
-    if supervisor.is_terminated() && exit.cause.is_own_exit() {
+    // The container's exit code cannot be the result of one item among several.
+    let is_stopped = supervisor.is_terminated() || (plan.slots > 1 && supervisor.is_stopping());
+    if is_stopped && exit.cause.is_own_exit() {
         // Tell the agent about the stop. It may not have sent the signal itself, because Slurm
         // signals every process of a job at once.
         exit.cause = ExitCause::Stopped;

@@ -2,6 +2,7 @@
 //!
 //! Each is the subreaper of its own item, and has its own journal. The first process only passes
 //! signals on and combines their exits. If it ends early, they kill their items.
+//! The failure of one leaves the others running, and its item runs again when the Pod has ended.
 
 use std::{
     collections::BTreeMap,
@@ -10,12 +11,15 @@ use std::{
     time::Duration,
 };
 
-use libc::{SIGSTOP, SIGTERM, SIGTSTP};
+use libc::{SIGKILL, SIGSTOP, SIGTERM, SIGTSTP};
 use nix::{
     sys::prctl,
     unistd::{ForkResult, getpid, getppid},
 };
-use piecework_runtime::{HostProcess, host::process};
+use piecework_runtime::{
+    HostProcess,
+    host::{process, process_tree::list_own_descendants},
+};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::{
@@ -37,11 +41,15 @@ pub fn run(
     let mut running = BTreeMap::new();
     let mut summary = ItemExit::default();
     let mut started = 0;
+    let mut has_failed = false;
     loop {
-        let is_halted = signals.stop_signal.is_some() || signals.is_paused;
+        let is_halted = signals.stop_signal.is_some() || signals.is_paused || has_failed;
         if started == 0 || (started < plan.slots && !is_halted && !queue.is_empty()?) {
-            let (pid, result) = start(|| run_slot(started))?;
-            running.insert(pid, result);
+            match start(&mut running, || run_slot(started)) {
+                Err(error) if started == 0 => return Err(error),
+                // An error means that a limit on processes or descriptors has been reached.
+                result => has_failed |= result.is_err(),
+            }
             started += 1;
         } else if running.is_empty() {
             return Ok(summary);
@@ -57,12 +65,9 @@ pub fn run(
         while let Ok(Some(child)) = sys::try_reap() {
             let Some(result) = running.remove(&child.pid) else { continue };
             let exit = read_exit(result, child.exit_code);
-            match exit.cause {
-                _ if signals.stop_signal.is_some() => {}
-                // An item runs again only once its Pod has ended, so the others have to end too.
-                ExitCause::RunnerFailed | ExitCause::DiskFull => return Ok(exit),
-                ExitCause::Stopped => _ = sys::send_signal(getpid().as_raw(), SIGTERM),
-                _ => {}
+            has_failed |= matches!(exit.cause, ExitCause::RunnerFailed | ExitCause::DiskFull);
+            if exit.cause == ExitCause::Stopped && signals.stop_signal.is_none() {
+                sys::send_signal(getpid().as_raw(), SIGTERM);
             }
             let code = summary.code.max(exit.code);
             if exit.cause != ExitCause::Exited
@@ -72,16 +77,29 @@ pub fn run(
             }
             summary.code = code;
         }
+        if has_failed {
+            // The end of each orphan leads back here, to its own children.
+            for process in list_own_descendants() {
+                if process.parent == getpid().as_raw() && !running.contains_key(&process.pid) {
+                    sys::send_signal(process.pid, SIGKILL);
+                }
+            }
+        }
     }
 }
 
-/// Returns the PID of a new slot, and the file in which it leaves its exit.
-fn start(run_slot: impl FnOnce() -> io::Result<ItemExit>) -> io::Result<(i32, File)> {
+/// Adds the PID of a new slot to `running`, with the file in which it leaves its exit.
+fn start(
+    running: &mut BTreeMap<i32, File>,
+    run_slot: impl FnOnce() -> io::Result<ItemExit>,
+) -> io::Result<()> {
     let mut result = File::from(memfd_create("exit", MemfdFlags::CLOEXEC)?);
     let parent = getpid();
     if let ForkResult::Parent { child } = process::fork()? {
-        return Ok((child.as_raw(), result));
+        running.insert(child.as_raw(), result);
+        return Ok(());
     }
+    running.clear();
     let run = || -> io::Result<ItemExit> {
         prctl::set_child_subreaper(true)?;
         prctl::set_pdeathsig(HostProcess::ORPHANED_SIGNAL)?;

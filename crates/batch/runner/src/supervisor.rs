@@ -235,7 +235,8 @@ impl<'a> Supervisor<'a> {
         while self.advance(&mut tree, pipes.as_ref())? {
             let Some(pipes) = &mut pipes else { continue };
             pipes.copy()?;
-            if take_if_due(&mut self.release_at) {
+            // On a busy host, the last slot to start releases the rest at the end of its own slice.
+            if take_if_due(&mut self.release_at) && self.shared.queue.has_filled_slots()? {
                 self.shared.queue.release(pipes.journal)?;
             }
             let waited = pipes.journal.take_waiting_time();

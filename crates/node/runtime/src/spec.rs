@@ -160,8 +160,6 @@ pub struct HostProcess {
     pub gpu_variables: Vec<(String, String)>,
     /// Replaces `gpu_variables` if the cgroup denies `withheld_devices`, which renumbers the rest.
     pub restricted_gpu_variables: Vec<(String, String)>,
-    /// Whether an OOM kill ends only its victim, because the other processes are unrelated to it.
-    pub survives_oom_kills: bool,
 }
 
 impl HostProcess {

@@ -381,9 +381,6 @@ fn add_items(
     // The items that were meant for further slots go to other Pods at once.
     let lacks_slots = plan.slots < slots::count_assigned(pod);
     plan.time_slice = if lacks_slots { Some(Duration::ZERO) } else { assignment.time_slice };
-    if let Some(host) = &mut spec.host {
-        host.survives_oom_kills = plan.slots > 1;
-    }
     plan.max_fails = assignment.max_fails.map(u32::from);
     Ok(())
 }

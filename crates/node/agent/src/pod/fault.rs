@@ -3,7 +3,9 @@
 //! The Pod's condition, the attempt's reason and a batch's progress all derive from this decision.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_batch_api::{attempts::is_command, extensions::FAIL_STOPPED_PODS_ANNOTATION};
+use piecework_batch_api::{
+    attempts::is_command, extensions::FAIL_STOPPED_PODS_ANNOTATION, items::batch::slots,
+};
 use piecework_runner::exit::ExitCause;
 use piecework_runtime::NodeFault;
 
@@ -34,6 +36,11 @@ pub fn find_in_pod(pod: &Pod, observed: &ObservedPod) -> Option<Fault> {
 pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
     let AttemptState::Exited(exit) = &run.state else { return None };
     let container = pod.spec.as_ref()?.containers.iter().find(|entry| entry.name == name)?;
+    if exit.oom_killed && slots::count_usable(pod) > 1 {
+        // The kernel does not say whose process it has killed, and that item might still succeed.
+        let message = "An item of its Pod ran out of memory, so each now runs alone".to_owned();
+        return Some(Fault { reason: "PodOutOfMemory", message });
+    }
     // If the agent was stopping the container, that explains a signal or an error.
     let is_stopped = run.termination.is_some() && exit.fault.is_none();
     let has_other_cause = exit.exit_code == 0 || exit.oom_killed || is_stopped;

@@ -199,9 +199,8 @@ fn claim_and_run(
                 || kill_remaining_processes(&intent, layout),
             )?;
             attach_server = Some(server);
-            let survives_kills = intent.spec.host.iter().any(|host| host.survives_oom_kills);
             let oom_killed = status.oom_killed
-                || (!survives_kills && hierarchy::read_oom_kills(layout, &intent.cgroup) > 0)
+                || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0
                 || shared_oom.is_some_and(|mut counter| counter.has_killed(status.exit_code));
             let charged = usage::read_at_exit(layout, &intent.cgroup);
             let cpu_microseconds = charged.cpu_microseconds.or(status.usage.cpu_microseconds);
@@ -396,10 +395,9 @@ fn start_on_host(
 ) -> Result<StartedProcess, Error> {
     hierarchy::create_for(layout, &intent.cgroup, host::joins_controller)?;
     hierarchy::disable_release_agent(layout, &intent.cgroup);
-    let is_oom_group = !host.survives_oom_kills;
-    hierarchy::apply_limits(layout, &intent.cgroup, &intent.spec.resources, is_oom_group)?;
+    hierarchy::apply_limits(layout, &intent.cgroup, &intent.spec.resources, true)?;
     let restricts_devices = host_devices::restrict(intent, layout)?;
-    let oom = is_oom_group.then(|| OomGroup::watch(layout, &intent.cgroup)).flatten();
+    let oom = OomGroup::watch(layout, &intent.cgroup);
     let mut program =
         HostProgram::new(intent.spec.clone(), host, intent, layout, restricts_devices);
     let message = Some(program.pass_files()?);

@@ -42,14 +42,15 @@ pub fn count_assigned(pod: &Pod) -> usize {
 /// Returns how many of them its node uses. That is one if admission has added requests or limits,
 /// which are meant for a single item.
 pub fn count_usable(pod: &Pod) -> usize {
-    let can_share = pod.spec.as_ref().is_some_and(|spec| can_share_pod(&pod.metadata, spec));
-    if can_share { count_assigned(pod) } else { 1 }
+    let assigned = count_assigned(pod);
+    let can_share = |spec: &PodSpec| can_share_pod(&pod.metadata, spec);
+    if assigned > 1 && pod.spec.as_ref().is_some_and(can_share) { assigned } else { 1 }
 }
 
 /// Returns how much of its Job's parallelism an unfinished Pod takes. It never grows, and the Pod
 /// never runs more items than this.
 pub fn count_occupied(pod: &Pod) -> usize {
-    let slots = count_assigned(pod);
+    let slots = count_usable(pod);
     if slots == 1 {
         return 1;
     }

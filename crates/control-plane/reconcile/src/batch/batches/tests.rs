@@ -151,15 +151,18 @@ fn a_lower_parallelism_waits_until_enough_slots_are_empty() {
 
 #[test]
 fn requests_that_admission_adds_give_each_item_its_own_slot() {
-    let mut cluster = create_shared(20, 3);
-    let first = &expect_batches(&mut cluster, &["0-19"])[0];
+    let mut cluster = create_shared(2000, 3);
+    let first = &expect_batches(&mut cluster, &["0-1001"])[0];
     let mut pod = cluster.pods[first].clone();
     let resources = pod.spec.as_mut().unwrap().containers[0].resources.get_or_insert_default();
     resources.requests = Some([("cpu".into(), Default::default())].into());
     assert_eq!(slots::count_usable(&pod), 1);
     cluster.put(first, pod);
-    report(&mut cluster, first, "released=1-19 running=0");
-    expect_batches(&mut cluster, &["0-19", "1", "2"]);
+    cluster.advance(1);
+    expect_batches(&mut cluster, &["0-1001"]);
+    assert_eq!(cluster.counts(), (0, 0, 1, 0));
+    report(&mut cluster, first, "released=1-1001 running=0");
+    expect_batches(&mut cluster, &["0-1001", "1", "2"]);
 }
 
 #[test]

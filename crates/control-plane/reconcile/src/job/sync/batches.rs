@@ -140,6 +140,15 @@ impl<'a> JobSync<'a> {
         if missing > 0 {
             self.report_quota_hold();
         }
+        // Later items must not overtake those that a Pod is about to give back.
+        let awaits_release = batches.iter().any(|batch| {
+            let pod = batch.summary.pod;
+            let lacks_slots = slots::count_usable(pod) < slots::count_assigned(pod);
+            lacks_slots && !batch.has_ended && batch.remaining.len() > 1
+        });
+        if awaits_release {
+            return decision;
+        }
         if missing == 0 || has_surplus || is_backing_off || is_held || delay.is_some() {
             return decision;
         }
