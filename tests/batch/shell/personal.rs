@@ -47,6 +47,7 @@ fn submissions_and_idle_checks_make_few_requests() {
     let script = r#"
         export PIECEWORK_CONFIG=$PWD/server.toml
         echo "audit-log = '$PWD/audit'" > server.toml
+        piecework server --start
         piecework submit --name held --host -- sh -c "$gate"
         piecework suspend held
         checks() { grep -c '"requestURI":"/apis/batch/v1/namespaces/default/jobs/held".*kubernetes-admin' audit; }

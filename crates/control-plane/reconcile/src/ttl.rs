@@ -42,17 +42,8 @@ pub(crate) fn find_end(job: &Job) -> Option<&JobCondition> {
     conditions::find_true(status, COMPLETE).or_else(|| conditions::find_true(status, FAILED))
 }
 
-/// Checks whether the Job's TTL has expired at `now`.
-pub fn decide(job: &Job, now: Timestamp) -> TtlDecision {
-    decide_with_default(job, None, now)
-}
-
-/// Like [`decide`], with a TTL for a Job that has none.
-pub fn decide_with_default(
-    job: &Job,
-    default: Option<SignedDuration>,
-    now: Timestamp,
-) -> TtlDecision {
+/// Checks whether the Job's TTL, or else the `default` one, has expired at `now`.
+pub fn decide(job: &Job, default: Option<SignedDuration>, now: Timestamp) -> TtlDecision {
     let Some(terminal) = find_end(job).filter(|_| job.metadata.deletion_timestamp.is_none()) else {
         return TtlDecision::Keep;
     };
@@ -147,7 +138,7 @@ mod tests {
         for (ttl, type_, value, time, now, decision) in rows {
             let job = job(ttl, vec![condition(type_, value, time)]);
             assert_eq!(
-                decide(&job, at(now)),
+                decide(&job, None, at(now)),
                 decision,
                 "{ttl:?} {type_}={value} at {time:?}, now {now}"
             );
@@ -168,12 +159,12 @@ mod tests {
             let mut job = job(Some(ttl), vec![condition("Complete", "True", Some(finished))]);
             job.metadata.creation_timestamp = Some(Time(at(1000)));
             assert_eq!(
-                decide(&job, at(deleted - 1)),
+                decide(&job, None, at(deleted - 1)),
                 TtlDecision::RequeueAt(at(deleted)),
                 "{ttl} {finished}"
             );
             assert_eq!(
-                decide(&job, at(deleted)),
+                decide(&job, None, at(deleted)),
                 TtlDecision::Delete { since: at(deleted) },
                 "{ttl} {finished}"
             );
@@ -189,7 +180,7 @@ mod tests {
                 condition("Complete", "True", Some(1000)),
             ],
         );
-        assert_eq!(decide(&job, at(600)), TtlDecision::RequeueAt(at(1010)));
+        assert_eq!(decide(&job, None, at(600)), TtlDecision::RequeueAt(at(1010)));
     }
 
     #[test]
@@ -198,9 +189,9 @@ mod tests {
         job.spec.get_or_insert_default().managed_by = Some("example.com/other".into());
         job.metadata.owner_references =
             Some(vec![OwnerReference { kind: "CronJob".into(), ..OwnerReference::default() }]);
-        assert_eq!(decide(&job, at(1000)), TtlDecision::Delete { since: at(1000) });
+        assert_eq!(decide(&job, None, at(1000)), TtlDecision::Delete { since: at(1000) });
         job.metadata.deletion_timestamp = Some(Time(at(1000)));
-        assert_eq!(decide(&job, at(1000)), TtlDecision::Keep);
-        assert_eq!(decide(&Job::default(), at(1000)), TtlDecision::Keep);
+        assert_eq!(decide(&job, None, at(1000)), TtlDecision::Keep);
+        assert_eq!(decide(&Job::default(), None, at(1000)), TtlDecision::Keep);
     }
 }

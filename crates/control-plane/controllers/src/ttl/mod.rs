@@ -23,7 +23,7 @@ use piecework_client::{
 use piecework_reconcile::{
     batch::retirement::RecentCommands,
     ownership::{self, ObjectRef},
-    ttl::{TtlDecision, decide, decide_with_default},
+    ttl::{TtlDecision, decide},
 };
 
 use crate::{
@@ -86,7 +86,7 @@ fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
         if matches!(delta, Delta::Deleted(_)) {
             // Drop the timer, which may be a year away.
             queue.cancel_delay(&object_key(&delta.object().metadata));
-        } else if decide(delta.object(), Timestamp::MAX) != TtlDecision::Keep {
+        } else if decide(delta.object(), None, Timestamp::MAX) != TtlDecision::Keep {
             queue.add(object_key(&delta.object().metadata));
         }
     });
@@ -106,7 +106,7 @@ impl TtlController {
         let Some(cached) = self.jobs.get(&key) else { return Ok(Requeue::No) };
         let now = self.clock.now();
         let retirement_ttl = self.recent.lock().find_ttl(&cached);
-        match decide_with_default(&cached, retirement_ttl, now) {
+        match decide(&cached, retirement_ttl, now) {
             TtlDecision::Keep => return Ok(Requeue::No),
             TtlDecision::RequeueAt(expiry) => return Ok(Requeue::deadline(Some(expiry), now)),
             TtlDecision::MissingFinishTime => return Err(TtlError::MissingFinishTime),
@@ -125,19 +125,19 @@ impl TtlController {
         };
         let now = self.clock.now();
         let retirement_ttl = self.recent.lock().find_ttl(&fresh);
-        match decide_with_default(&fresh, retirement_ttl, now) {
+        match decide(&fresh, retirement_ttl, now) {
             TtlDecision::Keep => Ok(Requeue::No),
             TtlDecision::RequeueAt(expiry) => Ok(Requeue::deadline(Some(expiry), now)),
             TtlDecision::MissingFinishTime => Err(TtlError::MissingFinishTime),
             TtlDecision::Delete { since } => {
-                let propagation = match retirement_ttl {
-                    None => PropagationPolicy::Foreground,
-                    // This takes fewer writes, and frees the name at once.
-                    Some(_) if retirement::is_recorded(&self.client, &fresh).await? => {
-                        PropagationPolicy::Background
+                let mut propagation = PropagationPolicy::Foreground;
+                if retirement_ttl.is_some() {
+                    if let Some(requeue) = retirement::find_delay(&self.client, &fresh).await? {
+                        return Ok(requeue);
                     }
-                    Some(_) => return Ok(Requeue::No),
-                };
+                    // This takes fewer writes, and frees the name at once.
+                    propagation = PropagationPolicy::Background;
+                }
                 // Upstream checks only the UID, so it can delete a Job whose TTL is removed
                 // concurrently.
                 match writes::delete_if_unchanged(

@@ -1,6 +1,6 @@
 //! Tracks the finished commands of a personal server, and asks its history before one is deleted.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::{Client, ResourceExt, api::GetParams, core::Request};
@@ -9,7 +9,10 @@ use piecework_batch_api::history::{GROUP, JobOutcome, JobRecord, RESOURCE, VERSI
 use piecework_client::{informer::Delta, workqueue::Workqueue};
 use piecework_reconcile::{batch::retirement::RecentCommands, ownership};
 
-use crate::informers::Informers;
+use crate::{informers::Informers, worker::Requeue};
+
+/// How long the history gets to record an outcome that it still lacks.
+pub(super) const RECORD_DELAY: Duration = Duration::from_secs(60);
 
 /// Keeps `recent` up to date, and enqueues each command that drops out of it.
 pub(super) fn watch(
@@ -30,15 +33,20 @@ pub(super) fn watch(
     });
 }
 
-/// Returns whether the history has the Job's outcome, and will keep it after the Job's deletion.
-pub(super) async fn is_recorded(client: &Client, job: &Job) -> kube::Result<bool> {
+/// Returns when to ask again, unless the history has the Job's outcome and will keep it after the
+/// Job's deletion.
+pub(super) async fn find_delay(client: &Client, job: &Job) -> kube::Result<Option<Requeue>> {
     let namespace = job.namespace().unwrap_or_default();
     let request =
         Request::new(format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/{RESOURCE}"))
             .get(ownership::uid(&job.metadata), &GetParams::default());
     match client.request::<JobRecord>(request.map_err(kube::Error::BuildRequest)?).await {
-        Ok(record) => Ok(record.outcome != JobOutcome::Active && !record.ends_with_job),
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 410) => Ok(false),
+        Ok(record) if record.ends_with_job => Ok(Some(Requeue::No)),
+        Ok(record) if record.outcome == JobOutcome::Active => {
+            Ok(Some(Requeue::After(RECORD_DELAY)))
+        }
+        Ok(_) => Ok(None),
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 410) => Ok(Some(Requeue::No)),
         Err(error) => Err(error),
     }
 }

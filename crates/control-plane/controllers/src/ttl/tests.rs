@@ -12,7 +12,10 @@ use kube::{
     api::{ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams},
 };
 use piecework_apiserver::{ApiServer, Identity, Options as ServerOptions, pki::Pki};
-use piecework_batch_api::sweep::COMMAND_LINE_ANNOTATION;
+use piecework_batch_api::{
+    history::{JobOutcome, JobRecord},
+    sweep::COMMAND_LINE_ANNOTATION,
+};
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
 use tower::ServiceExt;
@@ -392,27 +395,54 @@ async fn hanging_deletions_do_not_block_other_jobs() {
     tokio::time::timeout(Duration::from_secs(30), deletion).await.unwrap();
 }
 
-/// This server has no history, so the Job holds its only result.
-#[tokio::test]
-async fn keeps_a_command_that_the_history_lacks() {
+/// Syncs a command that is due to retire, while the history answers with `record`. Returns the
+/// result and whether the Job was deleted.
+async fn retire_with(record: Option<JobRecord>) -> (Requeue, bool) {
     let fixture = fixture(1000).await;
     fixture.create("a", Value::Null).await;
     let patch = json!({"metadata": {"annotations": {COMMAND_LINE_ANNOTATION: "true"}}});
     fixture.jobs.patch("a", &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
     fixture.finish("a").await;
-    let job = fixture.jobs.get("a").await.unwrap();
-    let mut later = job.clone();
+    let mut later = fixture.jobs.get("a").await.unwrap();
     later.metadata.name = Some("b".into());
     let mut recent = RecentCommands::default();
     recent.insert(&later);
-    assert!(recent.find_ttl(&job).is_some());
+    let inner = fixture.client.clone();
+    let answer = record.map(|record| serde_json::to_vec(&record).unwrap());
+    let service = tower::service_fn(move |request: Request<kube::client::Body>| {
+        let inner = inner.clone();
+        let answer = answer.clone().filter(|_| request.uri().path().contains("/jobrecords/"));
+        async move {
+            match answer {
+                Some(bytes) => Ok(Response::new(kube::client::Body::from(bytes))),
+                None => inner.send(request).await,
+            }
+        }
+    });
     let controller = TtlController {
-        client: fixture.client.clone(),
+        client: Client::new(service, "default"),
         jobs: frozen_cache(&fixture.jobs).await,
         clock: Arc::new(ManualClock::new(6000)),
         metrics: Arc::default(),
         recent: Arc::new(Mutex::new(recent)),
     };
-    assert_eq!(controller.sync("default/a".into()).await.unwrap(), Requeue::No);
-    assert_eq!(fixture.delete_requests("a"), [Value::Null; 0]);
+    let requeue = controller.sync("default/a".into()).await.unwrap();
+    (requeue, !fixture.delete_requests("a").is_empty())
+}
+
+fn build_record(outcome: JobOutcome, ends_with_job: bool) -> Option<JobRecord> {
+    Some(JobRecord { outcome, ends_with_job, ..JobRecord::default() })
+}
+
+#[tokio::test]
+async fn retires_a_command_once_its_outcome_is_recorded() {
+    let later = Requeue::After(retirement::RECORD_DELAY);
+    assert_eq!(retire_with(build_record(JobOutcome::Active, false)).await, (later, false));
+    assert_eq!(retire_with(build_record(JobOutcome::Failed, false)).await, (Requeue::No, true));
+}
+
+#[tokio::test]
+async fn keeps_a_command_whose_record_would_not_outlast_it() {
+    assert_eq!(retire_with(None).await, (Requeue::No, false));
+    assert_eq!(retire_with(build_record(JobOutcome::Failed, true)).await, (Requeue::No, false));
 }

@@ -134,7 +134,7 @@ fn annotated_ttl_applies_only_to_its_outcome() {
         cluster.finish_all_pods(code);
         cluster.settle();
         let expiry = cluster.now + jiff::SignedDuration::from_secs(seconds);
-        assert_eq!(ttl::decide(&cluster.job, cluster.now), TtlDecision::RequeueAt(expiry));
+        assert_eq!(ttl::decide(&cluster.job, None, cluster.now), TtlDecision::RequeueAt(expiry));
     }
 }
 

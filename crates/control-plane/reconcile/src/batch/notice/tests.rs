@@ -73,7 +73,7 @@ fn notice_is_created_once_and_holds_its_job() {
 
     record(&mut job, &NoticeState::Running);
     assert_eq!(decide(&job, Some(&own)), None);
-    assert_eq!(ttl::decide(&job, Timestamp::MAX), TtlDecision::Keep);
+    assert_eq!(ttl::decide(&job, None, Timestamp::MAX), TtlDecision::Keep);
     assert_eq!(decide(&job, None), recorded(NoticeState::Deleted));
     for (outcome, state) in [(COMPLETE, NoticeState::Delivered), (FAILED, NoticeState::Failed)] {
         own.status = build_finished_job(outcome, "").status;
@@ -83,7 +83,7 @@ fn notice_is_created_once_and_holds_its_job() {
     record(&mut job, &NoticeState::Failed);
     assert_eq!(decide(&job, None), Some(NoticeAction::RemoveFinalizer));
     job.metadata.finalizers = None;
-    assert!(matches!(ttl::decide(&job, Timestamp::MAX), TtlDecision::Delete { .. }));
+    assert!(matches!(ttl::decide(&job, None, Timestamp::MAX), TtlDecision::Delete { .. }));
 }
 
 #[test]
