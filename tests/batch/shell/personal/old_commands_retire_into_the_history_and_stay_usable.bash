@@ -9,14 +9,14 @@ piecework submit job.yaml
 piecework wait a b kept manifest
 exits 1 piecework wait failed
 
-for number in $(seq 50); do piecework submit --name "later-$number" --host -- true; done > names
+for number in $(seq 20); do piecework submit --name "later-$number" --host -- true; done > names
 piecework wait $(cat names)
 list() { piecework get "$1" -o name | cut -d/ -f2 | grep -v '^later-' | sed 's/-.*//' | xargs; }
 export -f list
 eventually '[ "$(list jobs), $(list pods)" = "failed kept manifest, failed kept manifest" ]'
 eventually '! compgen -G "../data/node/logs/default_[ab]-*"'
 compgen -G '../data/node/logs/default_kept-*'
-piecework get jobs -o name | grep -c /later- | equals 50
+piecework get jobs -o name | grep -c /later- | equals 20
 exits 1 piecework wait jobs --all
 
 piecework wait a b

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How many complete commands a namespace keeps, and how many failed ones.
-pub const KEPT_COMMANDS: usize = 50;
+pub const KEPT_COMMANDS: usize = 20;
 /// The TTL of the earlier ones.
 pub const RETIREMENT_TTL: SignedDuration = SignedDuration::from_secs(5);
 
