@@ -18,7 +18,7 @@ pub struct HistoryFlags {
     #[arg(long, value_name = "DURATION", value_parser = parse_positive, help_heading = "History")]
     pub history_max_failure_age: Option<Duration>,
     /// Disk space for the history; beyond it, the largest namespace loses its oldest results
-    /// [default: 10Gi].
+    /// [default: 10Gi, and more for unread output while the disk has room].
     #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = "History")]
     pub history_max_size: Option<usize>,
     /// Keep the records and output of new Jobs only as long as the Jobs exist.

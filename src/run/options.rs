@@ -135,7 +135,7 @@ pub struct SubmitOptions {
     #[arg(conflicts_with_all = ["files", "resume", "after", "after_failure", "after_any"])]
     #[arg(conflicts_with_all = ["interactive", "tty", "gang"])]
     pub schedule: Option<String>,
-    /// List what the server would reject, and start no Job.
+    /// List what would keep the Job from running on the server, and start nothing.
     #[arg(long, conflicts_with = "dry_run")]
     pub check: bool,
     #[command(flatten)]

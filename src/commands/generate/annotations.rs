@@ -81,8 +81,7 @@ const JOB: Section = Section {
         ),
         (
             batch::BATCH_ANNOTATION,
-            "How many items each Pod runs one after the other: a number or `auto`. Flag: \
-             `--batch`.",
+            "How many items each Pod gets: a number or `auto`. Flag: `--batch`.",
         ),
         (
             extensions::AFTER_SUCCESS_ANNOTATION,
