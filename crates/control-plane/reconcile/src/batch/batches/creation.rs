@@ -121,7 +121,7 @@ impl BatchBuilder<'_> {
         if let Some(BatchSize::Fixed(size)) = self.extensions.batch {
             return BatchLimits { size: size as usize, time_slice: None };
         }
-        if self.max_slots > 1 && batches.is_empty() && (1..=self.max_slots).contains(&free) {
+        if batches.is_empty() && (2..=self.max_slots).contains(&free) {
             // The only Pod starts its items in order, however long they turn out to be.
             let size = FIRST_SHARED_ITEMS.div_ceil(free);
             return BatchLimits { size, time_slice: Some(MIN_DURATION) };
