@@ -1,6 +1,6 @@
 //! Chooses the finished commands that a personal server leaves to its history (spec/extensions.md).
 //!
-//! Successes and failures are counted apart, so that no number of successes hides a failure.
+//! Failures stay, so that `wait jobs --all` never succeeds because one has retired.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,51 +13,48 @@ use crate::{
     ttl::{find_end, select_ttl},
 };
 
-/// How many complete commands a namespace keeps, and how many failed ones.
+/// How many complete commands a namespace keeps.
 pub const KEPT_COMMANDS: usize = 20;
 /// The TTL of the earlier ones.
 pub const RETIREMENT_TTL: SignedDuration = SignedDuration::from_secs(5);
 
-/// A namespace, and whether the commands have succeeded.
-type Group = (String, bool);
 /// When a command finished, and its name.
 type Position = (Timestamp, String);
 
-/// The commands that have finished last.
+/// The commands that have completed last, by namespace.
 #[derive(Debug, Default)]
-pub struct RecentCommands(BTreeMap<Group, BTreeSet<Position>>);
+pub struct RecentCommands(BTreeMap<String, BTreeSet<Position>>);
 
 impl RecentCommands {
     /// Notes a Job. Returns the name of one in its namespace that has now become too old.
     pub fn insert(&mut self, job: &Job) -> Option<String> {
-        let (group, position) = locate(job)?;
-        let recent = self.0.entry(group).or_default();
+        let (namespace, position) = locate(job)?;
+        let recent = self.0.entry(namespace).or_default();
         recent.insert(position);
         if recent.len() > KEPT_COMMANDS { recent.pop_first().map(|(_, name)| name) } else { None }
     }
 
     /// Forgets a version of a Job that was inserted.
     pub fn remove(&mut self, job: &Job) {
-        if let Some((group, position)) = locate(job)
-            && let Some(recent) = self.0.get_mut(&group)
+        if let Some((namespace, position)) = locate(job)
+            && let Some(recent) = self.0.get_mut(&namespace)
             && recent.remove(&position)
             && recent.is_empty()
         {
-            self.0.remove(&group);
+            self.0.remove(&namespace);
         }
     }
 
     /// Returns [`RETIREMENT_TTL`] if `job` is a command that finished before all the recent ones.
     pub fn find_ttl(&self, job: &Job) -> Option<SignedDuration> {
-        let (group, position) = locate(job)?;
-        (position < *self.0.get(&group)?.first()?).then_some(RETIREMENT_TTL)
+        let (namespace, position) = locate(job)?;
+        (position < *self.0.get(&namespace)?.first()?).then_some(RETIREMENT_TTL)
     }
 }
 
-/// Returns `None` unless `job` is a finished command whose end nothing else decides or waits for.
-fn locate(job: &Job) -> Option<(Group, Position)> {
-    let end = find_end(job)?;
-    let has_succeeded = end.type_ == COMPLETE;
+/// Returns `None` unless `job` is a complete command whose end nothing else decides or waits for.
+fn locate(job: &Job) -> Option<(String, Position)> {
+    let end = find_end(job).filter(|end| end.type_ == COMPLETE)?;
     let metadata = &job.metadata;
     let annotations = metadata.annotations.as_ref()?;
     // A submission removes the first annotation from a manifest, but kubectl does not.
@@ -65,9 +62,9 @@ fn locate(job: &Job) -> Option<(Group, Position)> {
         && !annotations.contains_key("kubectl.kubernetes.io/last-applied-configuration")
         && metadata.owner_references.as_ref().is_none_or(Vec::is_empty)
         && metadata.finalizers.as_ref().is_none_or(Vec::is_empty)
-        && select_ttl(job, has_succeeded).is_none();
+        && select_ttl(job, true).is_none();
     let position = (end.last_transition_time.as_ref()?.0, metadata.name.clone()?);
-    is_retirable.then_some(((metadata.namespace.clone()?, has_succeeded), position))
+    is_retirable.then_some((metadata.namespace.clone()?, position))
 }
 
 #[cfg(test)]
@@ -129,6 +126,14 @@ mod tests {
             let mut recent = fill();
             assert_eq!(recent.insert(&job), None);
             assert_eq!(recent.find_ttl(&job), None);
+        }
+    }
+
+    #[test]
+    fn failures_never_retire() {
+        let mut recent = RecentCommands::default();
+        for second in 0..=KEPT_COMMANDS as i64 {
+            assert_eq!(recent.insert(&build_job("failed", "Failed", second)), None);
         }
     }
 
