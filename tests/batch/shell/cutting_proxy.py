@@ -22,13 +22,17 @@ async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
     return passed
 
 
+def record(passed: int) -> None:
+    with Path("received").open("a") as file:
+        print(passed, file=file)
+
+
 async def connect(from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
     with contextlib.closing(to_client), contextlib.suppress(OSError):
         from_server, to_server = await asyncio.open_connection("127.0.0.1", sys.argv[1])
         requests = forward(from_client, to_server)
         _, passed = await asyncio.gather(requests, forward(from_server, to_client))
-        with Path("received").open("a") as file:
-            print(passed, file=file)
+        record(passed)
 
 
 async def main() -> None:

@@ -22,12 +22,13 @@ grep -- '--gpus 0.2' out
 piecework server --stop
 
 touch go.20000
-exits 0 piecework run --name batch --host --gpus 1 --batch 3 --each size=3000,20000,1000 \
-    -- sh item {}
+# With the default directories, a run would leave the GPU to the server of another test.
+run="piecework run --cdi-spec-dir $PWD/none --host --gpus 1"
+exits 0 $run --name batch --batch 3 --each size=3000,20000,1000 -- sh item {}
 [ $(grep -c 'would fit' err) = 0 ]
 peaks batch | equals "$((3000 << 20)) $((20000 << 20)) $((1000 << 20))"
 # The small item alone says nothing about the sweep.
-exits 0 piecework rerun batch --index 2
+exits 0 piecework rerun batch --index 2 --cdi-spec-dir "$PWD/none"
 [ $(grep -c 'would fit' err) = 0 ]
-exits 0 piecework run --host --gpus 1 --array 1-2 -- sh item 1000
+exits 0 $run --array 1-2 -- sh item 1000
 grep "measured peak was 1000Mi of a GPU's 23.4Gi; --gpus 0.1 would fit 10 on each" err

@@ -141,11 +141,15 @@ impl Fixture {
     }
 
     async fn finish(&self, name: &str) {
+        self.end(name, ["FailureTarget", "Failed"], "BackoffLimitExceeded").await;
+    }
+
+    async fn end(&self, name: &str, types: [&str; 2], reason: &str) {
         let condition = |type_: &str| {
             json!({
                 "type": type_,
                 "status": "True",
-                "reason": "BackoffLimitExceeded",
+                "reason": reason,
                 "message": "",
                 "lastProbeTime": FINISHED,
                 "lastTransitionTime": FINISHED,
@@ -154,7 +158,8 @@ impl Fixture {
         let document = json!({
             "status": {
                 "startTime": FINISHED,
-                "conditions": [condition("FailureTarget"), condition("Failed")],
+                "conditions": types.map(condition),
+                "completionTime": (types[1] == "Complete").then_some(FINISHED),
             },
         });
         self.jobs
@@ -402,7 +407,7 @@ async fn retire_with(record: Option<JobRecord>) -> (Requeue, bool) {
     fixture.create("a", Value::Null).await;
     let patch = json!({"metadata": {"annotations": {COMMAND_LINE_ANNOTATION: "true"}}});
     fixture.jobs.patch("a", &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
-    fixture.finish("a").await;
+    fixture.end("a", ["SuccessCriteriaMet", "Complete"], "CompletionsReached").await;
     let mut later = fixture.jobs.get("a").await.unwrap();
     later.metadata.name = Some("b".into());
     let mut recent = RecentCommands::default();
@@ -438,11 +443,11 @@ fn build_record(outcome: JobOutcome, ends_with_job: bool) -> Option<JobRecord> {
 async fn retires_a_command_once_its_outcome_is_recorded() {
     let later = Requeue::After(retirement::RECORD_DELAY);
     assert_eq!(retire_with(build_record(JobOutcome::Active, false)).await, (later, false));
-    assert_eq!(retire_with(build_record(JobOutcome::Failed, false)).await, (Requeue::No, true));
+    assert_eq!(retire_with(build_record(JobOutcome::Complete, false)).await, (Requeue::No, true));
 }
 
 #[tokio::test]
 async fn keeps_a_command_whose_record_would_not_outlast_it() {
     assert_eq!(retire_with(None).await, (Requeue::No, false));
-    assert_eq!(retire_with(build_record(JobOutcome::Failed, true)).await, (Requeue::No, false));
+    assert_eq!(retire_with(build_record(JobOutcome::Complete, true)).await, (Requeue::No, false));
 }
