@@ -148,8 +148,8 @@ pub(crate) fn verify(digest: Digest, size: u64, source: BlobStream) -> BlobStrea
     .boxed()
 }
 
-/// Continues `source` after each failure with what `reopen` returns for the bytes so far. It gives
-/// up when a connection has made no progress, or `reopen` returns `None`.
+/// Continues `source` after each failure with what `reopen` returns for the current offset. It
+/// gives up when a connection has made no progress, or `reopen` returns `None`.
 pub(crate) fn resume<F: Future<Output = Option<BlobStream>> + Send + 'static>(
     source: BlobStream,
     reopen: impl Fn(u64) -> F + Send + 'static,

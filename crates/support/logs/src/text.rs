@@ -68,7 +68,7 @@ impl TextDecoder {
         self.skipped_bytes = count;
     }
 
-    /// Returns whether the log so far is shorter than what [`Self::skip_bytes`] omits.
+    /// Returns whether some of the bytes that [`Self::skip_bytes`] omits are still to come.
     pub fn is_skipping(&self) -> bool {
         self.skipped_bytes > 0
     }

@@ -36,7 +36,7 @@ pub struct WaitProgress {
     jobs: Mutex<BTreeMap<String, (ItemCounts, Option<Timestamp>)>>,
     /// The resource version of each Job, by UID.
     versions: Mutex<BTreeMap<String, Option<String>>>,
-    /// Jobs take turns to be explained, because that needs many requests.
+    /// One Job is explained at a time, because that needs many requests.
     turn: tokio::sync::Mutex<()>,
 }
 

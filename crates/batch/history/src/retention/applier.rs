@@ -52,7 +52,7 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
         let sql = "UPDATE settings SET lost_at = NULL WHERE lost_at = ?";
         database.write(|db| db.execute(sql, [time.as_microsecond()]))?;
     }
-    // Only a size that somebody has chosen is a reason to drop output that nobody has read.
+    // Only a configured size is a reason to drop unread output.
     if retention.has_default_size()
         && let Some(directory) = database.directory.as_ref().filter(|_| database.shared.is_none())
     {

@@ -99,7 +99,7 @@ impl Archive {
         })
     }
 
-    /// Drops the output of `items`, unless somebody other than `reader` holds a lease.
+    /// Drops the output of `items`, unless a client other than `reader` holds a lease.
     pub(super) fn drop_delivered(
         &self,
         job: i64,
