@@ -4,7 +4,12 @@
 //! are measured only under disk pressure. Scans are costly but the free space is cheap to read, so
 //! a scan starts early once enough was written to put a member over their budget.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::attempts::find_main_container;
@@ -238,27 +243,43 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
         }
         let log_bytes = logs.bytes.min(max_log_bytes);
         if find_command_container(pod) == Some(container.as_str()) {
-            found.output_bytes += log_bytes;
+            // While a file is being compressed, the log can exceed `max_log_bytes`.
+            found.output_bytes += logs.bytes;
         }
         found.usage.containers.insert(container, log_bytes.saturating_add(writable_layer.bytes));
         found.total += logs;
         found.total += writable_layer;
     }
-    // The outbox briefly has a copy of the files to collect, which must not count twice. It and the
-    // journal can be filled or emptied during the measurement.
-    let measure_file = |name: &str| measure_path(context.paths.batch(uid).join(name));
-    let outbox = measure_file(OUTBOX_FILE).await.bytes;
-    let journal = measure_file(JOURNAL_FILE).await.bytes;
-    let mut results = measure_path(context.paths.batch(uid)).await;
-    let outbox = outbox.max(measure_file(OUTBOX_FILE).await.bytes);
-    found.output_bytes += journal.max(measure_file(JOURNAL_FILE).await.bytes).min(results.bytes);
-    results.bytes = results.bytes.saturating_sub(outbox.min(work_bytes));
+    let directory = context.paths.batch(uid);
+    let (results, journal_bytes) =
+        disk::run_blocking(move || measure_results(&directory, work_bytes))
+            .await
+            .unwrap_or_default();
+    found.output_bytes += journal_bytes;
     found.total += results;
     let main = find_main_container(pod);
     if let Some(bytes) = main.and_then(|main| found.usage.containers.get_mut(&main.name)) {
         *bytes = bytes.saturating_add(results.bytes.saturating_sub(2 * MAX_OUTPUT_BYTES));
     }
     found
+}
+
+/// Returns the size of a runner's files, and the journal's part of it. Each file is measured only
+/// once, because it can be filled or emptied at any moment. Blocking.
+fn measure_results(directory: &Path, work_bytes: u64) -> (TreeSize, u64) {
+    let mut total = TreeSize::default();
+    let mut journal_bytes = 0;
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        let mut size = disk_usage::measure(&entry.path()).unwrap_or_default();
+        match entry.file_name().to_str() {
+            Some(JOURNAL_FILE) => journal_bytes = size.bytes,
+            // The outbox briefly has a copy of the files to collect, which must not count twice.
+            Some(OUTBOX_FILE) => size.bytes = size.bytes.saturating_sub(work_bytes),
+            _ => {}
+        }
+        total += size;
+    }
+    (total, journal_bytes)
 }
 
 /// Returns each container's name and latest attempt number.
@@ -279,6 +300,18 @@ pub(super) async fn measure_path(path: PathBuf) -> TreeSize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn output_and_copies_of_files_to_collect_are_no_growth() -> std::io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        std::fs::write(directory.path().join(JOURNAL_FILE), vec![1; 3 << 20])?;
+        std::fs::write(directory.path().join(OUTBOX_FILE), vec![1; 2 << 20])?;
+        for (work_bytes, growth) in [(8 << 20, 0), (0, 2)] {
+            let (total, journal_bytes) = measure_results(directory.path(), work_bytes);
+            assert_eq!((journal_bytes >> 20, (total.bytes - journal_bytes) >> 20), (3, growth));
+        }
+        Ok(())
+    }
 
     #[test]
     fn pause_grows_with_scan_time() {
