@@ -5,7 +5,7 @@
 use std::io::Write;
 
 use piecework_apiserver::{HistoryMode, NodeLossTolerations};
-use piecework_jobs::state::notice_need::find_need;
+use piecework_jobs::{state::notice_need::find_need, verdict::check_retirement};
 
 use crate::{
     cli::{ServerOptions, devices::read_visible_gpus},
@@ -71,7 +71,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
                 half_life: options.share_half_life,
                 max_backfill_delay: options.max_backfill_delay,
             },
-            retires_commands: options.personal.is_server,
+            retirement_check: options.personal.is_server.then_some(check_retirement),
             storage_class_aliases: options.storage_class_alias.clone(),
             ..options.jobs.to_controller_options()
         }),

@@ -116,6 +116,8 @@ pub struct SimulatedCluster {
     /// The CDI directories of every node. Empty if nodes have no devices.
     cdi_spec_dirs: Vec<PathBuf>,
     scheduling_order: SchedulingOrder,
+    /// Applies to controllers that start later.
+    pub retires_commands: bool,
     history_changes: usize,
     /// Number of controller starts, which gives each a unique leader election identity.
     controller_starts: u64,
@@ -175,6 +177,7 @@ impl SimulatedCluster {
             nodes,
             cdi_spec_dirs: Vec::new(),
             scheduling_order: SchedulingOrder::default(),
+            retires_commands: false,
             history_changes,
             controller_starts: 0,
         };
@@ -312,6 +315,9 @@ impl SimulatedCluster {
             local_zone: || jiff::tz::TimeZone::UTC,
             webhooks: self.webhooks.to_options(),
             scheduling_order: self.scheduling_order,
+            retirement_check: self
+                .retires_commands
+                .then_some(piecework_jobs::verdict::check_retirement),
             recent_decoded_objects: Random::new(self.seed, "packing", 0).pick(&DECODED_OBJECTS),
             ..ControllerOptions::default()
         };

@@ -60,6 +60,7 @@ use piecework_client::{
 };
 pub use piecework_scheduler::{FairPolicy, SchedulingOrder};
 use tokio::task::JoinSet;
+pub use ttl::retirement::RetirementCheck;
 pub use volumes::HostVolumes;
 
 /// Selects which controllers run.
@@ -81,8 +82,8 @@ pub struct Options {
     pub scope: Scope,
     /// Maximum backoff after Pod failures. Defaults to six minutes, as on the Jobs page.
     pub job_backoff_cap: Duration,
-    /// Whether all but the last finished commands are deleted, once the history has them.
-    pub retires_commands: bool,
+    /// Deletes all but the last complete commands, once the history has them and they pass this.
+    pub retirement_check: Option<RetirementCheck>,
     /// The number of Jobs synced concurrently.
     pub job_workers: usize,
     /// The time zone for CronJobs without `timeZone`. Defaults to the host's (spec/jobs.md 7.1).
@@ -118,7 +119,7 @@ impl Default for Options {
         Options {
             scope: Scope::default(),
             job_backoff_cap: limits::JOB_BACKOFF_CAP,
-            retires_commands: false,
+            retirement_check: None,
             job_workers: limits::JOB_WORKERS,
             local_zone: cronjob::system_time_zone,
             node_monitor_grace_period: limits::NODE_MONITOR_GRACE_PERIOD,

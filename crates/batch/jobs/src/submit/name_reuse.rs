@@ -33,17 +33,28 @@ pub async fn find_predecessor(
 ) -> Result<Option<Job>, Failure> {
     let Some(name) = &job.metadata.name else { return Ok(None) };
     let namespace = job.metadata.namespace.as_deref().unwrap_or(&request.namespace);
-    let Ok(earlier) = get_job(client, namespace, name).await else { return Ok(None) };
+    let Ok(earlier) = get_job(client, namespace, name).await else {
+        // A personal server leaves complete commands to its history, and they can have reruns too.
+        if let Some(history) = HistoryClient::discover_on_server(client).await?
+            && let Ok(Some(record)) = history.find(namespace, name).await
+            && record.outcome == JobOutcome::Complete
+        {
+            ensure_finished(client, namespace, &record.metadata.uid).await?;
+        }
+        return Ok(None);
+    };
     if !is_replaceable(client, request, &earlier).await? {
         return Ok(None);
     }
-    let uid = earlier.uid().unwrap_or_default();
-    let sweep = Sweep::find(&client.silence(), namespace, &uid).await?.advance().await?;
-    sweep.ensure_finished().await?;
+    ensure_finished(client, namespace, &earlier.uid().unwrap_or_default()).await?;
     // Dependencies are names, so these Jobs would wait for the new one instead.
     let others = list_typed::<Job>(client, &namespace_path::<Job>(namespace)).await?;
     let mut pending = others.iter().map(|other| &**other).chain([job]).flat_map(find_pending);
     Ok(pending.all(|dependency| dependency.name != *name).then_some(earlier))
+}
+
+async fn ensure_finished(client: &ApiClient, namespace: &str, uid: &str) -> Result<(), Failure> {
+    Sweep::find(&client.silence(), namespace, uid).await?.advance().await?.ensure_finished().await
 }
 
 /// Deletes the result of [`find_predecessor`], and says how to read it from now on.

@@ -13,10 +13,11 @@ pub(crate) mod files;
 pub(crate) mod manifests;
 pub(crate) mod version;
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_batch_api::items::ItemIndexes;
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::untyped::{ApiClient, Failure, Silent};
 use piecework_explain::text::count;
 use serde::{Serialize, Serializer};
 
@@ -138,6 +139,15 @@ pub async fn judge_job(client: &ApiClient, job: &Job) -> Result<Verdict, Failure
         sweep.newest = sweep.reader.get(&uid).await?;
     }
     Box::pin(judge(&sweep)).await
+}
+
+/// Tells a personal server whether `wait` would find nothing wrong with a complete command, which
+/// can then leave its store. Returns `None` if a record cannot be read.
+pub fn check_retirement(client: kube::Client, job: Job) -> BoxFuture<'static, Option<bool>> {
+    Box::pin(async move {
+        let verdict = judge_job(&ApiClient::new(client, Silent), &job).await.ok()?;
+        Some(verdict.describe().is_none())
+    })
 }
 
 /// Returns the changes that affect a success, and that the user has not accepted.

@@ -3,7 +3,7 @@
 //!
 //! Expiry is confirmed with a fresh read, and the deletion is conditional on that version.
 
-mod retirement;
+pub(crate) mod retirement;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +26,7 @@ use piecework_reconcile::{
     ttl::{TtlDecision, decide},
 };
 
+use self::retirement::RetirementCheck;
 use crate::{
     Options, Tasks,
     informers::Informers,
@@ -65,8 +66,9 @@ pub(crate) fn start(
         clock: clock.clone(),
         metrics: options.metrics.clone(),
         recent: Arc::default(),
+        retirement_check: options.retirement_check,
     });
-    if options.retires_commands {
+    if options.retirement_check.is_some() {
         retirement::watch(informers, queue.clone(), controller.recent.clone());
     }
     tasks.spawn(async move {
@@ -99,6 +101,7 @@ struct TtlController {
     metrics: Arc<Metrics>,
     /// Stays empty unless commands are retired.
     recent: Arc<Mutex<RecentCommands>>,
+    retirement_check: Option<RetirementCheck>,
 }
 
 impl TtlController {
@@ -131,8 +134,9 @@ impl TtlController {
             TtlDecision::MissingFinishTime => Err(TtlError::MissingFinishTime),
             TtlDecision::Delete { since } => {
                 let mut propagation = PropagationPolicy::Foreground;
-                if retirement_ttl.is_some() {
-                    if let Some(requeue) = retirement::find_delay(&self.client, &fresh).await? {
+                if let Some(check) = retirement_ttl.and(self.retirement_check) {
+                    let delay = retirement::find_delay(&self.client, &fresh, check).await?;
+                    if let Some(requeue) = delay {
                         return Ok(requeue);
                     }
                     // This takes fewer writes, and frees the name at once.

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::batch::v1::Job;
 use kube::{Client, ResourceExt, api::GetParams, core::Request};
 use parking_lot::Mutex;
@@ -13,6 +14,10 @@ use crate::{informers::Informers, worker::Requeue};
 
 /// How long the history gets to record an outcome that it still lacks.
 pub(super) const RECORD_DELAY: Duration = Duration::from_secs(60);
+
+/// Returns whether the results of a complete command are whole and current, or `None` if that
+/// cannot be told now. Only clients judge results, so the server's owner supplies this.
+pub type RetirementCheck = fn(Client, Job) -> BoxFuture<'static, Option<bool>>;
 
 /// Keeps `recent` up to date, and enqueues each command that drops out of it.
 pub(super) fn watch(
@@ -34,8 +39,12 @@ pub(super) fn watch(
 }
 
 /// Returns when to ask again, unless the history has the Job's outcome and will keep it after the
-/// Job's deletion.
-pub(super) async fn find_delay(client: &Client, job: &Job) -> kube::Result<Option<Requeue>> {
+/// Job's deletion, and the Job passes `check`.
+pub(super) async fn find_delay(
+    client: &Client,
+    job: &Job,
+    check: RetirementCheck,
+) -> kube::Result<Option<Requeue>> {
     let namespace = job.namespace().unwrap_or_default();
     let request =
         Request::new(format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/{RESOURCE}"))
@@ -45,7 +54,11 @@ pub(super) async fn find_delay(client: &Client, job: &Job) -> kube::Result<Optio
         Ok(record) if record.outcome == JobOutcome::Active => {
             Ok(Some(Requeue::After(RECORD_DELAY)))
         }
-        Ok(_) => Ok(None),
+        Ok(_) => Ok(match check(client.clone(), job.clone()).await {
+            Some(true) => None,
+            Some(false) => Some(Requeue::No),
+            None => Some(Requeue::After(RECORD_DELAY)),
+        }),
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 410) => Ok(Some(Requeue::No)),
         Err(error) => Err(error),
     }

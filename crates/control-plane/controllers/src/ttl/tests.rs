@@ -347,6 +347,7 @@ async fn concurrent_ttl_removal_prevents_deletion() {
         clock: Arc::new(ManualClock::new(6000)),
         metrics: Arc::default(),
         recent: Arc::default(),
+        retirement_check: None,
     };
     assert_eq!(controller.sync("default/late".into()).await.unwrap(), Requeue::No);
     assert_eq!(fixture.delete_requests("late").len(), 1);
@@ -371,6 +372,7 @@ async fn confirms_expiry_with_fresh_read() {
         clock: Arc::new(ManualClock::new(6000)),
         metrics: Arc::default(),
         recent: Arc::default(),
+        retirement_check: None,
     };
     fixture.set_ttl("saved", json!(9000)).await;
     assert_eq!(
@@ -402,7 +404,7 @@ async fn hanging_deletions_do_not_block_other_jobs() {
 
 /// Syncs a command that is due to retire, while the history answers with `record`. Returns the
 /// result and whether the Job was deleted.
-async fn retire_with(record: Option<JobRecord>) -> (Requeue, bool) {
+async fn retire_with(record: Option<JobRecord>, check: RetirementCheck) -> (Requeue, bool) {
     let fixture = fixture(1000).await;
     fixture.create("a", Value::Null).await;
     let patch = json!({"metadata": {"annotations": {COMMAND_LINE_ANNOTATION: "true"}}});
@@ -430,10 +432,13 @@ async fn retire_with(record: Option<JobRecord>) -> (Requeue, bool) {
         clock: Arc::new(ManualClock::new(6000)),
         metrics: Arc::default(),
         recent: Arc::new(Mutex::new(recent)),
+        retirement_check: Some(check),
     };
     let requeue = controller.sync("default/a".into()).await.unwrap();
     (requeue, !fixture.delete_requests("a").is_empty())
 }
+
+const PASS: RetirementCheck = |_, _| Box::pin(async { Some(true) });
 
 fn build_record(outcome: JobOutcome, ends_with_job: bool) -> Option<JobRecord> {
     Some(JobRecord { outcome, ends_with_job, ..JobRecord::default() })
@@ -442,12 +447,27 @@ fn build_record(outcome: JobOutcome, ends_with_job: bool) -> Option<JobRecord> {
 #[tokio::test]
 async fn retires_a_command_once_its_outcome_is_recorded() {
     let later = Requeue::After(retirement::RECORD_DELAY);
-    assert_eq!(retire_with(build_record(JobOutcome::Active, false)).await, (later, false));
-    assert_eq!(retire_with(build_record(JobOutcome::Complete, false)).await, (Requeue::No, true));
+    assert_eq!(retire_with(build_record(JobOutcome::Active, false), PASS).await, (later, false));
+    assert_eq!(
+        retire_with(build_record(JobOutcome::Complete, false), PASS).await,
+        (Requeue::No, true)
+    );
 }
 
 #[tokio::test]
 async fn keeps_a_command_whose_record_would_not_outlast_it() {
-    assert_eq!(retire_with(None).await, (Requeue::No, false));
-    assert_eq!(retire_with(build_record(JobOutcome::Complete, true)).await, (Requeue::No, false));
+    assert_eq!(retire_with(None, PASS).await, (Requeue::No, false));
+    assert_eq!(
+        retire_with(build_record(JobOutcome::Complete, true), PASS).await,
+        (Requeue::No, false)
+    );
+}
+
+#[tokio::test]
+async fn keeps_a_command_whose_results_are_in_doubt() {
+    let record = || build_record(JobOutcome::Complete, false);
+    let doubtful = retire_with(record(), |_, _| Box::pin(async { Some(false) })).await;
+    assert_eq!(doubtful, (Requeue::No, false));
+    let unknown = retire_with(record(), |_, _| Box::pin(async { None })).await;
+    assert_eq!(unknown, (Requeue::After(retirement::RECORD_DELAY), false));
 }

@@ -1,6 +1,7 @@
 //! Chooses the finished commands that a personal server leaves to its history (spec/extensions.md).
 //!
-//! Failures stay, so that `wait jobs --all` never succeeds because one has retired.
+//! Failures stay, and the controller keeps doubtful results, so that `wait jobs --all` never
+//! succeeds because a Job has retired.
 
 use std::collections::{BTreeMap, BTreeSet};
 

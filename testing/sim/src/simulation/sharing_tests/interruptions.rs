@@ -15,8 +15,8 @@ use crate::{
 const NAME: &str = "sweep";
 const ITEMS: usize = 90;
 
-fn build_sweep(batch: Option<&str>, failures_per_thousand: u64) -> PlannedJob {
-    let mut job = PlannedJob::new("default", NAME, &[131, 473, 1709]);
+pub fn build_sweep(name: &str, batch: Option<&str>, failures_per_thousand: u64) -> PlannedJob {
+    let mut job = PlannedJob::new("default", name, &[131, 473, 1709]);
     job.script.failures_per_thousand = failures_per_thousand;
     let mut annotations =
         json!({"piecework.dev/command": "true", "piecework.dev/backoff-base": "1s"});
@@ -31,7 +31,7 @@ fn build_sweep(batch: Option<&str>, failures_per_thousand: u64) -> PlannedJob {
             "restartPolicy": "Never", "automountServiceAccountToken": false,
             "hostIPC": true, "hostNetwork": true, "hostPID": true,
             "containers": [
-                {"name": NAME, "image": "piecework.dev/host-process", "command": ["work"]},
+                {"name": name, "image": "piecework.dev/host-process", "command": ["work"]},
             ],
         }},
     });
@@ -132,7 +132,7 @@ fn status_and_history_match_what_the_items_did() {
         [(4, None, 0), (11, None, 300), (18, Some("5"), 0), (25, Some("5"), 300)]
     {
         Layout::new(seed).run(async |scenario| {
-            scenario.submit(build_sweep(batch, failures)).await;
+            scenario.submit(build_sweep(NAME, batch, failures)).await;
             fill_disk(scenario).await;
             assert!(scenario.wait_until(|now| now.count_running(NAME) > 0).await);
             lose_node(scenario).await;
@@ -165,7 +165,7 @@ fn status_and_history_match_what_the_items_did() {
 fn recorded_item_does_not_run_again_if_its_node_is_lost_before_the_status() {
     for batch in [None, Some("2")] {
         Layout::new(4).run(async |scenario| {
-            let mut job = build_sweep(batch, 0);
+            let mut job = build_sweep(NAME, batch, 0);
             job.manifest["spec"]["completions"] = json!(3);
             job.manifest["spec"]["parallelism"] = json!(1);
             job.script.run_times_ms = vec![7000];
