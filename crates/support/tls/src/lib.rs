@@ -5,7 +5,7 @@ mod verifier;
 use std::{fs, io, path::Path, sync::Arc};
 
 use rustls::{
-    ClientConfig, DigitallySignedStruct, NamedGroup, RootCertStore, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
@@ -16,10 +16,7 @@ pub use verifier::{Verifier, parse_certificate};
 /// Returns the cryptography of every TLS client and server that piecework configures.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, as SECURITY.md says")]
 pub fn create_provider() -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
-    // A client sends a key only for its first group, and ring takes milliseconds for P-384.
-    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
-    Arc::new(provider)
+    Arc::new(ring::default_provider())
 }
 
 /// Reads every certificate of a PEM bundle. Other sections, such as keys, are skipped.
