@@ -23,7 +23,7 @@ use piecework_batch_api::{
 
 use super::{
     BatchPod, ItemLedger,
-    sizing::{BatchLimits, FIRST_SHARED_ITEMS, MIN_DURATION, Sample},
+    sizing::{BatchLimits, MIN_DURATION, Sample},
 };
 use crate::{
     batch::{items, retry_placement},
@@ -122,9 +122,7 @@ impl BatchBuilder<'_> {
             return BatchLimits { size: size as usize, time_slice: None };
         }
         if batches.is_empty() && (2..=self.max_slots).contains(&free) {
-            // The only Pod starts its items in order, however long they turn out to be.
-            let size = FIRST_SHARED_ITEMS.div_ceil(free);
-            return BatchLimits { size, time_slice: Some(MIN_DURATION) };
+            return BatchLimits::for_first_shared(free);
         }
         let progress = &ledger.progress;
         let unfinished =

@@ -16,10 +16,12 @@ pub const MIN_DURATION: Duration = Duration::from_millis(500);
 const POD_INTERVAL: Duration = Duration::from_millis(20);
 /// The shortest time slice, so that a brief delay does not cost another Pod.
 const MIN_SLICE: Duration = Duration::from_millis(200);
+/// A batch may take this many times as long as expected before it gives items back.
+const SLICE_FACTOR: f64 = 1.5;
 /// Nodes report durations in multiples of this.
 const RESOLUTION: Duration = Duration::from_millis(1);
 /// The items of a Pod that starts before any has finished, and runs them from a single queue.
-pub const FIRST_SHARED_ITEMS: usize = 1000;
+const FIRST_SHARED_ITEMS: usize = 1000;
 
 /// How many items a Pod gets for each of its slots, and for how long it may start them.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +35,16 @@ pub struct BatchLimits {
 pub struct Sample {
     items: usize,
     elapsed: Duration,
+}
+
+impl BatchLimits {
+    /// Returns those of a Job's only Pod, which starts its items in order, however long they turn
+    /// out to be. Its slice grows with the cost of replacing its `slots`, like those of later Pods.
+    pub fn for_first_shared(slots: usize) -> Self {
+        let round = POD_INTERVAL.mul_f64(slots as f64).min(TARGET_DURATION);
+        let time_slice = Some(round.mul_f64(SLICE_FACTOR).max(MIN_DURATION));
+        BatchLimits { size: FIRST_SHARED_ITEMS.div_ceil(slots), time_slice }
+    }
 }
 
 impl Sample {
@@ -73,7 +85,7 @@ impl Sample {
             .count_items_within(TARGET_DURATION)
             .min(share(unassigned).max(floor))
             .min(MAX_BATCH_ITEMS as usize);
-        let slice_items = (1.5 * size as f64).min(1.1 * share(unfinished) as f64);
+        let slice_items = (SLICE_FACTOR * size as f64).min(1.1 * share(unfinished) as f64);
         let slice = self.elapsed.max(RESOLUTION).mul_f64(slice_items / self.items as f64);
         BatchLimits { size, time_slice: (size > 1).then_some(slice.max(MIN_SLICE)) }
     }
@@ -115,6 +127,14 @@ mod tests {
         for (parallelism, unassigned, size) in [(8, 800, 1), (200, 800, 4), (200, 100, 4)] {
             let limits = sample.choose_limits(unassigned, 800, parallelism);
             assert_eq!(limits.size, size, "{parallelism} Pods, {unassigned} unassigned");
+        }
+    }
+
+    #[test]
+    fn a_first_pod_with_more_slots_keeps_its_items_for_longer() {
+        for (slots, millis) in [(2, 500), (100, 3000), (256, 6000)] {
+            let slice = BatchLimits::for_first_shared(slots).time_slice;
+            assert_eq!(slice, Some(Duration::from_millis(millis)));
         }
     }
 }
