@@ -66,6 +66,20 @@ pub fn adapt(documents: &mut Vec<Document>, findings: &[Finding], namespace: &st
     changes
 }
 
+/// Returns whether [`adapt`] would change anything for `finding`.
+pub fn can_adapt(documents: &[Document], finding: &Finding, namespace: &str) -> bool {
+    let Finding { document, blocker } = finding;
+    // Copying all documents for each of their findings would take quadratic time.
+    let (involved, document) = match blocker.cause {
+        Cause::NeedsConversion | Cause::RepeatedJobName | Cause::UnusableVolume { .. } => {
+            (documents, *document)
+        }
+        _ => (&documents[*document..=*document], 0),
+    };
+    let finding = Finding { document, blocker: blocker.clone() };
+    !adapt(&mut involved.to_vec(), &[finding], namespace).is_empty()
+}
+
 fn rename(documents: &mut [Document], index: usize) -> Option<String> {
     let old = documents[index].name().to_owned();
     let mut names = (2..=documents.len() + 1).map(|number| format!("{old}-{number}"));

@@ -22,7 +22,7 @@ use piecework_client::untyped::Failure;
 
 use crate::{data_usage::DataKind, document::Document};
 
-pub(crate) use fixes::{adapt, convert};
+pub(crate) use fixes::{adapt, can_adapt, convert};
 pub use overrides::FieldOverride;
 
 /// The options that change a manifest before it runs.

@@ -63,6 +63,15 @@ pub fn list_job_pods(documents: &[Document], namespace: &str) -> Vec<Pod> {
         .collect()
 }
 
+/// Returns all that [`can_provide`] reads of a Pod: its namespace, account and host paths.
+pub fn describe_access(pod: &Pod) -> (Option<&String>, Option<&String>, Vec<&String>) {
+    let spec = pod.spec.as_ref();
+    let volumes = spec.into_iter().flat_map(|spec| &spec.volumes).flatten();
+    let paths = volumes.flat_map(|volume| &volume.host_path).map(|source| &source.path);
+    let account = spec.and_then(|spec| spec.service_account_name.as_ref());
+    (pod.metadata.namespace.as_ref(), account, paths.collect())
+}
+
 /// Returns whether `provider` has the access needed to remove a blocker of the object `name` in
 /// `namespace`. The server's authorizer decides about API objects.
 pub async fn can_provide(

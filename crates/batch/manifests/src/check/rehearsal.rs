@@ -28,7 +28,7 @@ use super::{
     admission::{admit, encode},
     host::{CheckHost, PodReferences},
     partners,
-    providers::{can_provide, find_document},
+    providers::{can_provide, describe_access, find_document},
     redefinitions,
     rejection::{Creator, find_volume_name, read_message},
     secrets,
@@ -374,8 +374,10 @@ impl Rehearsal<'_> {
         let mut notes = Vec::new();
         let mut seen = BTreeSet::new();
         let mut position = 0;
+        let mut providers = self.list_providers(templates);
         while let Some(finding) = self.findings.get(position) {
-            let Some(provider) = self.find_provider(finding, templates).await? else {
+            let blocked = templates.iter().find(|template| template.document == finding.document);
+            let Some(provider) = self.find_provider(finding, blocked, &providers).await? else {
                 position += 1;
                 continue;
             };
@@ -395,15 +397,31 @@ impl Rehearsal<'_> {
                 notes.push(self.documents[document].format_message(&blocker.field, &note));
             }
             position = 0;
+            providers = self.list_providers(templates);
         }
         Ok(notes)
+    }
+
+    /// Returns the templates whose own findings let them start, the likeliest providers first.
+    fn list_providers<'t>(&self, templates: &'t [Template]) -> Vec<&'t Template> {
+        let mut blockers = BTreeMap::<usize, Vec<&Blocker>>::new();
+        for Finding { document, blocker } in &self.findings {
+            blockers.entry(*document).or_default().push(blocker);
+        }
+        let mut providers = Vec::from_iter(templates.iter().filter(|template| {
+            let mut own = blockers.get(&template.document).into_iter().flatten();
+            own.all(|blocker| allows_start(template, blocker))
+        }));
+        providers.sort_by_key(|provider| provider.is_resident);
+        providers
     }
 
     /// Returns a template whose Pods start in time and can remove the blocker.
     async fn find_provider<'t>(
         &self,
         finding: &Finding,
-        templates: &'t [Template],
+        blocked: Option<&Template>,
+        providers: &[&'t Template],
     ) -> Result<Option<&'t Template>, Failure> {
         let Finding { document, blocker } = finding;
         // A provider may never act, so `--adapt` removes whatever it can.
@@ -418,15 +436,10 @@ impl Rehearsal<'_> {
         if self.adapts && is_adaptable {
             return Ok(None);
         }
-        let blocked = templates.iter().find(|template| template.document == *document);
         let target = (self.namespace(*document), self.documents[*document].name());
-        // A Job is the more likely provider.
-        let mut providers = Vec::from_iter(templates);
-        providers.sort_by_key(|provider| provider.is_resident);
-        for provider in providers {
-            let mut own = self.findings.iter().filter(|other| other.document == provider.document);
-            let can_start = own.all(|other| allows_start(provider, &other.blocker))
-                && !uses_claim(provider, blocker)
+        let mut asked = BTreeSet::new();
+        for &provider in providers {
+            let can_start = !uses_claim(provider, blocker)
                 && match blocked {
                     Some(blocked) if self.is_strict => {
                         !provider.is_resident && provider.stage < blocked.stage
@@ -434,7 +447,10 @@ impl Rehearsal<'_> {
                     Some(blocked) => blocked.is_resident || provider.stage <= blocked.stage,
                     None => !self.is_strict,
                 };
-            if can_start && can_provide(self.client, &provider.pod, blocker, target).await? {
+            if can_start
+                && asked.insert(describe_access(&provider.pod))
+                && can_provide(self.client, &provider.pod, blocker, target).await?
+            {
                 return Ok(Some(provider));
             }
         }

@@ -80,7 +80,7 @@ impl<'a> Advisor<'a> {
             let Remedy { help, arguments } = self.suggest_file(documents, finding)?;
             let Blocker { field, message, .. } = &finding.blocker;
             let note = format!("{message}; {help}: {}", command::format_command(words, &arguments));
-            (!arguments.is_empty() && self.can_adapt(documents, finding))
+            (!arguments.is_empty() && adapt::can_adapt(documents, finding, self.namespace()))
                 .then(|| documents[finding.document].format_message(field, &note))
         };
         findings.iter().filter_map(describe).collect()
@@ -127,16 +127,11 @@ impl<'a> Advisor<'a> {
         }
     }
 
-    fn can_adapt(&self, documents: &[Document], finding: &Finding) -> bool {
-        !adapt::adapt(&mut documents.to_vec(), slice::from_ref(finding), self.namespace())
-            .is_empty()
-    }
-
     fn suggest_option(&self, documents: &[Document], finding: &Finding) -> Option<Remedy> {
         let document = &documents[finding.document];
         let blocker = &finding.blocker;
         let mut help = blocker.suggest_remedy();
-        if self.can_adapt(documents, finding) {
+        if adapt::can_adapt(documents, finding, self.namespace()) {
             if !help.contains("--adapt") {
                 help += ", or use --adapt";
             }
