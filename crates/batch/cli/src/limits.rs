@@ -20,6 +20,8 @@ pub const MAX_BUFFERED_OUTPUT_BYTES: usize = 256 << 10;
 pub const INTERRUPTED_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum Jobs that `wait` watches at once.
 pub const MAX_CONCURRENT_WAITS: usize = 64;
+/// Maximum objects that a command looks up or deletes at once.
+pub const MAX_CONCURRENT_REQUESTS: usize = 16;
 /// The time that `wait` has to look up its Jobs, even if `--timeout` is shorter.
 pub const WAIT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a Job may stay unchanged before `wait` looks for the reason.

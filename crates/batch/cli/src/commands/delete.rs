@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use piecework_api::custom;
 use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::{
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::select::{Selection, select};
-use crate::{Context, Lookup, options::DeleteOptions, target};
+use crate::{Context, Lookup, limits::MAX_CONCURRENT_REQUESTS, options::DeleteOptions, target};
 
 /// Deletes the selected objects and prints one line for each.
 ///
@@ -28,7 +29,7 @@ pub async fn delete(
     options: DeleteOptions,
     job: Option<Lookup>,
 ) -> Result<(), Failure> {
-    let mut body = build_delete_options(&options)?;
+    let body = build_delete_options(&options)?;
     let resources = Resources::discover(&context.client).await?;
     let named = match target::find_objects(context, &resources, &options.targets, job, true).await {
         Err(failure) if options.ignore_not_found && failure.is_not_found() => return Ok(()),
@@ -66,13 +67,24 @@ pub async fn delete(
     let mut failures = Vec::new();
     let mut pending = Vec::new();
     let mut jobs = Vec::new();
-    for object in selected {
+    let send = async |object: &SelectedObject| {
+        let mut body = body.clone();
         // Another Job may take the name while its earlier runs are being deleted.
         if let Some(meant) = named.iter().find(|one| one.name == object.name && !one.uid.is_empty())
         {
             body["preconditions"] = json!({"uid": meant.uid});
         }
-        match context.client.delete(&object.path(), &body).await {
+        context.client.delete(&object.path(), &body).await
+    };
+    // Only the order of types matters, and concurrent deletions share the server's syncs.
+    let groups = selected.chunk_by(|one, next| one.resource.plural == next.resource.plural);
+    let groups = Vec::from_iter(groups.map(|group| {
+        stream::iter(Vec::from_iter(group.iter().map(&send))).buffered(MAX_CONCURRENT_REQUESTS)
+    }));
+    let mut responses = stream::iter(groups).flatten();
+    for object in &selected {
+        let Some(response) = responses.next().await else { break };
+        match response {
             Ok(response) => {
                 let verb = if options.force { "force deleted" } else { "deleted" };
                 context.terminal.write_result(&match options.output.as_deref() {
@@ -89,7 +101,10 @@ pub async fn delete(
                 if object.resource.full_singular() == "job.batch" {
                     jobs.push(object.clone());
                 }
-                pending.push((object, uid));
+                // A server answers with the object for as long as it remains.
+                if response["kind"] != "Status" {
+                    pending.push((object, uid));
+                }
             }
             // A missing object is an error only if it was selected by name or manifest.
             Err(failure)

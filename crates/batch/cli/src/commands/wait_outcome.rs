@@ -44,7 +44,9 @@ use super::{
 };
 use crate::{
     Context, JobQuery, Lookup,
-    limits::{MAX_CONCURRENT_WAITS, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT},
+    limits::{
+        MAX_CONCURRENT_REQUESTS, MAX_CONCURRENT_WAITS, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT,
+    },
     options::WaitOptions,
     output::{job_summary::JobSummary, wait_progress::WaitProgress},
     terminal::Terminal,
@@ -310,8 +312,8 @@ async fn find_jobs(
     }
     let mut jobs = Vec::new();
     if options.all || options.selector.is_some() || named.is_empty() {
-        let mut seen = BTreeSet::new();
-        for object in select_jobs(context, options).await? {
+        let selected = stream::iter(select_jobs(context, options).await?);
+        let lookups = selected.map(|object| async move {
             let job = match requests::get_job(client, &object.0, &object.1).await {
                 Ok(job) => Ok(Resolved::from_object(Kind::Job, &job.metadata)),
                 Err(_) => {
@@ -319,7 +321,12 @@ async fn find_jobs(
                         .await
                 }
             };
-            match async { open_job(client, &job?, true).await }.await {
+            (object, async { open_job(client, &job?, true).await }.await)
+        });
+        let mut lookups = pin!(lookups.buffered(MAX_CONCURRENT_REQUESTS));
+        let mut seen = BTreeSet::new();
+        while let Some((object, found)) = lookups.next().await {
+            match found {
                 Ok(job) if !seen.insert(job.summarize().uid) => {}
                 found => jobs.push((object, found)),
             }
