@@ -11,7 +11,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{
+    StreamExt, TryStreamExt,
+    future::{try_join, try_join_all},
+    stream,
+};
 use piecework_content::{BlobStore, Digest, Limits, stream_bytes};
 use rustix::fs::fstat;
 
@@ -93,7 +97,9 @@ pub async fn store_bundle(bundle: Arc<Bundle>, store: &dyn BlobStore) -> Result<
     let bundle = run_blocking(move || bundle.check_holes().map(|()| bundle)).await?;
     let entries = bundle.entries().to_vec();
     let mut plan = Plan::assign_packs(Source::Bundle(bundle), entries);
-    plan.asks_first = plan.total > MAX_UNASKED_BYTES;
+    if plan.total <= MAX_UNASKED_BYTES {
+        return plan.send_at_once(store).await;
+    }
     if plan.packs.len() > 1 {
         // Storing only a part would use up the room for nothing.
         let limits = store.limits().await?;
@@ -132,8 +138,6 @@ struct Plan {
     total: u64,
     /// The length of each blob that [`Self::send`] has made.
     sizes: BTreeMap<Digest, u64>,
-    /// Whether to leave out the blobs that the store has.
-    asks_first: bool,
 }
 
 impl Plan {
@@ -173,14 +177,7 @@ impl Plan {
             packs.push(shared);
         }
         let total = packs.iter().map(|pack| pack.size).sum();
-        Self {
-            source: Arc::new(source),
-            entries,
-            packs,
-            total,
-            sizes: BTreeMap::new(),
-            asks_first: true,
-        }
+        Self { source: Arc::new(source), entries, packs, total, sizes: BTreeMap::new() }
     }
 
     async fn check_room(&self, store: &dyn BlobStore, limits: Limits) -> Result<()> {
@@ -213,33 +210,50 @@ impl Plan {
 
     async fn send(&mut self, store: &dyn BlobStore, progress: Progress<'_>) -> Result<Stored> {
         let source = self.source.clone();
-        let asks_first = self.asks_first;
         let mut transfers = stream::iter(std::mem::take(&mut self.packs))
-            .map(move |pack| send_pack(store, source.clone(), pack, asks_first))
+            .map(move |pack| send_pack(store, source.clone(), pack))
             .buffered(CONCURRENT_BLOBS)
             .boxed();
         let mut done = 0;
         let mut sent_bytes = 0;
         while let Some((pack, digest, sent)) = transfers.try_next().await? {
-            for piece in &pack.pieces {
-                if let Kind::File(content) = &mut self.entries[piece.index].kind {
-                    content.blobs.push(digest);
-                }
-            }
-            self.sizes.insert(digest, pack.size);
+            self.record(&pack, digest);
             sent_bytes += sent;
             done += pack.size;
             progress(done, self.total);
         }
         let (blobs, bytes) = encode(&self.entries)?;
         // Nothing refers to the first blobs yet, and a slow transfer can outlast their protection.
-        if asks_first && let Some(lost) = store.find_missing(&blobs).await?.pop() {
+        if let Some(lost) = store.find_missing(&blobs).await?.pop() {
             let message = format!("{lost} was removed during the upload; try again");
             return Err(piecework_content::Error::Unavailable(message).into());
         }
         let root = Digest::of(&bytes);
-        send_blob(store, root, bytes, asks_first).await?;
+        send_blob(store, root, bytes).await?;
         Ok(Stored { root, sent_bytes })
+    }
+
+    /// Sends a few bytes and their root concurrently, without asking which blobs the store has.
+    async fn send_at_once(mut self, store: &dyn BlobStore) -> Result<Stored> {
+        let mut puts = Vec::new();
+        for pack in std::mem::take(&mut self.packs) {
+            let (digest, bytes) = read_pack(self.source.clone(), pack.clone()).await?;
+            self.record(&pack, digest);
+            puts.push(store.put_bytes(bytes));
+        }
+        let (_, bytes) = encode(&self.entries)?;
+        let (_, root) = try_join(try_join_all(puts), store.put_bytes(bytes)).await?;
+        Ok(Stored { root, sent_bytes: self.total })
+    }
+
+    /// Notes that the pieces of `pack` are in the blob `digest`.
+    fn record(&mut self, pack: &Pack, digest: Digest) {
+        for piece in &pack.pieces {
+            if let Kind::File(content) = &mut self.entries[piece.index].kind {
+                content.blobs.push(digest);
+            }
+        }
+        self.sizes.insert(digest, pack.size);
     }
 }
 
@@ -247,21 +261,15 @@ async fn send_pack(
     store: &dyn BlobStore,
     source: Arc<Source>,
     pack: Pack,
-    asks_first: bool,
 ) -> Result<(Pack, Digest, u64)> {
     let (digest, bytes) = read_pack(source, pack.clone()).await?;
-    let sent = send_blob(store, digest, bytes, asks_first).await?;
+    let sent = send_blob(store, digest, bytes).await?;
     Ok((pack, digest, sent))
 }
 
 /// Returns the number of bytes sent.
-async fn send_blob(
-    store: &dyn BlobStore,
-    digest: Digest,
-    bytes: Bytes,
-    asks_first: bool,
-) -> Result<u64> {
-    if asks_first && store.find_missing(&[digest]).await?.is_empty() {
+async fn send_blob(store: &dyn BlobStore, digest: Digest, bytes: Bytes) -> Result<u64> {
+    if store.find_missing(&[digest]).await?.is_empty() {
         return Ok(0);
     }
     let size = bytes.len() as u64;
