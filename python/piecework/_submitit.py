@@ -149,6 +149,12 @@ class PieceworkJob(core.Job[core.R]):
     # The item runs on this host, so its result is visible as soon as it has ended.
     _results_timeout_s = 0
 
+    def wait(self) -> None:
+        """Notice the result within a tenth of the wait so far, where submitit takes a second."""
+        start = time.monotonic()
+        while not self.done():
+            time.sleep(min(0.005 + (time.monotonic() - start) / 10, 1))
+
     def cancel(self, check: bool = True) -> None:
         name, index = split_job_id(self.job_id)
         result = run_command("cancel", name, f"--index={index}")
