@@ -34,10 +34,10 @@ pub async fn find_predecessor(
     let Some(name) = &job.metadata.name else { return Ok(None) };
     let namespace = job.metadata.namespace.as_deref().unwrap_or(&request.namespace);
     let Ok(earlier) = get_job(client, namespace, name).await else {
-        // A personal server leaves complete commands to its history, and they can have reruns too.
+        // A finished command that was retired or deleted can have a rerun too.
         if let Some(history) = HistoryClient::discover_on_server(client).await?
             && let Ok(Some(record)) = history.find(namespace, name).await
-            && record.outcome == JobOutcome::Complete
+            && !matches!(record.outcome, JobOutcome::Active | JobOutcome::Interrupted)
         {
             ensure_finished(client, namespace, &record.metadata.uid).await?;
         }

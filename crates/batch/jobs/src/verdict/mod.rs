@@ -16,7 +16,7 @@ pub(crate) mod version;
 use futures::future::BoxFuture;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_batch_api::items::ItemIndexes;
+use piecework_batch_api::{history::JobOutcome, items::ItemIndexes};
 use piecework_client::untyped::{ApiClient, Failure, Silent};
 use piecework_explain::text::count;
 use serde::{Serialize, Serializer};
@@ -141,12 +141,19 @@ pub async fn judge_job(client: &ApiClient, job: &Job) -> Result<Verdict, Failure
     Box::pin(judge(&sweep)).await
 }
 
-/// Tells a personal server whether `wait` would find nothing wrong with a complete command, which
-/// can then leave its store. Returns `None` if a record cannot be read.
-pub fn check_retirement(client: kube::Client, job: Job) -> BoxFuture<'static, Option<bool>> {
+/// Tells a personal server whether `wait` would find nothing wrong with a complete command and its
+/// reruns, so that it can leave the store. A rerun stays beside the failure that it has repaired.
+pub fn check_retirement(client: kube::Client, job: Job) -> BoxFuture<'static, bool> {
     Box::pin(async move {
-        let verdict = judge_job(&ApiClient::new(client, Silent), &job).await.ok()?;
-        Some(verdict.describe().is_none())
+        let [namespace, uid] = [job.namespace(), job.uid()].map(Option::unwrap_or_default);
+        let client = ApiClient::new(client, Silent);
+        let check = async {
+            let sweep = Sweep::find(&client, &namespace, &uid).await?.advance().await?;
+            let runs = sweep.list_existing().await?;
+            let are_complete = runs.iter().all(|run| run.outcome == JobOutcome::Complete);
+            Ok::<_, Failure>(are_complete && judge(&sweep).await?.describe().is_none())
+        };
+        check.await.unwrap_or(false)
     })
 }
 

@@ -14,10 +14,12 @@ use crate::{informers::Informers, worker::Requeue};
 
 /// How long the history gets to record an outcome that it still lacks.
 pub(super) const RECORD_DELAY: Duration = Duration::from_secs(60);
+/// How often to ask whether a rerun has repaired doubtful results. That reads all their records.
+pub(super) const DOUBT_DELAY: Duration = Duration::from_hours(1);
 
-/// Returns whether the results of a complete command are whole and current, or `None` if that
-/// cannot be told now. Only clients judge results, so the server's owner supplies this.
-pub type RetirementCheck = fn(Client, Job) -> BoxFuture<'static, Option<bool>>;
+/// Returns whether the results of a complete command are known to be whole and current. Only
+/// clients judge results, so the server's owner supplies this.
+pub type RetirementCheck = fn(Client, Job) -> BoxFuture<'static, bool>;
 
 /// Keeps `recent` up to date, and enqueues each command that drops out of it.
 pub(super) fn watch(
@@ -54,11 +56,10 @@ pub(super) async fn find_delay(
         Ok(record) if record.outcome == JobOutcome::Active => {
             Ok(Some(Requeue::After(RECORD_DELAY)))
         }
-        Ok(_) => Ok(match check(client.clone(), job.clone()).await {
-            Some(true) => None,
-            Some(false) => Some(Requeue::No),
-            None => Some(Requeue::After(RECORD_DELAY)),
-        }),
+        Ok(_) => {
+            let has_passed = check(client.clone(), job.clone()).await;
+            Ok((!has_passed).then_some(Requeue::After(DOUBT_DELAY)))
+        }
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 410) => Ok(Some(Requeue::No)),
         Err(error) => Err(error),
     }

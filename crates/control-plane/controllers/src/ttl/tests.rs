@@ -438,7 +438,7 @@ async fn retire_with(record: Option<JobRecord>, check: RetirementCheck) -> (Requ
     (requeue, !fixture.delete_requests("a").is_empty())
 }
 
-const PASS: RetirementCheck = |_, _| Box::pin(async { Some(true) });
+const PASS: RetirementCheck = |_, _| Box::pin(async { true });
 
 fn build_record(outcome: JobOutcome, ends_with_job: bool) -> Option<JobRecord> {
     Some(JobRecord { outcome, ends_with_job, ..JobRecord::default() })
@@ -465,9 +465,7 @@ async fn keeps_a_command_whose_record_would_not_outlast_it() {
 
 #[tokio::test]
 async fn keeps_a_command_whose_results_are_in_doubt() {
-    let record = || build_record(JobOutcome::Complete, false);
-    let doubtful = retire_with(record(), |_, _| Box::pin(async { Some(false) })).await;
-    assert_eq!(doubtful, (Requeue::No, false));
-    let unknown = retire_with(record(), |_, _| Box::pin(async { None })).await;
-    assert_eq!(unknown, (Requeue::After(retirement::RECORD_DELAY), false));
+    let record = build_record(JobOutcome::Complete, false);
+    let result = retire_with(record, |_, _| Box::pin(async { false })).await;
+    assert_eq!(result, (Requeue::After(retirement::DOUBT_DELAY), false));
 }

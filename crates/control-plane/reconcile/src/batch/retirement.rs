@@ -1,13 +1,13 @@
 //! Chooses the finished commands that a personal server leaves to its history (spec/extensions.md).
 //!
-//! Failures stay, and the controller keeps doubtful results, so that `wait jobs --all` never
-//! succeeds because a Job has retired.
+//! Failures stay, and the controller keeps doubtful results, so that `wait jobs --all` still finds
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
-use piecework_batch_api::sweep::COMMAND_LINE_ANNOTATION;
+use piecework_batch_api::{extensions::JobExtensions, sweep::COMMAND_LINE_ANNOTATION};
 
 use crate::{
     job::conditions::COMPLETE,
@@ -63,7 +63,9 @@ fn locate(job: &Job) -> Option<(String, Position)> {
         && !annotations.contains_key("kubectl.kubernetes.io/last-applied-configuration")
         && metadata.owner_references.as_ref().is_none_or(Vec::is_empty)
         && metadata.finalizers.as_ref().is_none_or(Vec::is_empty)
-        && select_ttl(job, true).is_none();
+        && select_ttl(job, true).is_none()
+        // A rerun of a dependency can make it stale at any later time.
+        && JobExtensions::from_job(job).dependencies.is_empty();
     let position = (end.last_transition_time.as_ref()?.0, metadata.name.clone()?);
     is_retirable.then_some((metadata.namespace.clone()?, position))
 }
@@ -150,6 +152,7 @@ mod tests {
                 annotate("kubectl.kubernetes.io/last-applied-configuration"),
             ),
             ("metadata", "annotations", annotate("piecework.dev/ttl-after-success")),
+            ("metadata", "annotations", annotate("piecework.dev/after-success")),
             ("metadata", "ownerReferences", json!([owner])),
             ("metadata", "finalizers", json!(["example.com/hold"])),
             ("spec", "ttlSecondsAfterFinished", json!(3600)),
