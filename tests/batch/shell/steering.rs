@@ -33,6 +33,20 @@ fn lower_parallelism_lets_running_items_finish() {
 }
 
 #[host_test(Root)]
+fn why_does_not_blame_a_timeout_that_was_raised_later() {
+    let script = r#"
+        # The retry keeps the Job unfinished, whenever the limit changes.
+        start $JOB --array 0-0 --retries 9 --timeout 1s
+        eventually "piecework why $JOB | grep 'DeadlineExceeded.*--timeout 1s'"
+        piecework update $JOB --timeout 1h
+        piecework why $JOB > why
+        grep DeadlineExceeded why
+        exits 1 grep -e --timeout why
+    "#;
+    check_modes(&["--host"], script);
+}
+
+#[host_test(Root)]
 fn timeouts_change_for_running_items_later_items_and_reruns() {
     let script = r#"
         start $JOB --array 0-1 -j 1 --timeout 1h

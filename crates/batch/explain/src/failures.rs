@@ -273,7 +273,7 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
         }
         // An earlier run of the sweep may have had another limit.
         "DeadlineExceeded" if !is_from_earlier_run(snapshot, attempt) => {
-            let limit = steering::find_timeout(&snapshot.job).map(|limit| limit.as_secs());
+            let limit = find_reached_timeout(snapshot, attempt);
             let is_default = find_run_time(snapshot, DEFAULT_RUN_TIME_ANNOTATION).is_some()
                 && steering::find_annotated_timeout(&snapshot.job.metadata).is_none();
             let name = match (is_default, snapshot.is_from_options()) {
@@ -295,6 +295,14 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
 fn find_run_time(snapshot: &JobSnapshot, annotation: &str) -> Option<u64> {
     let text = snapshot.job.metadata.annotations.as_ref()?.get(annotation)?;
     run_time::parse(text).map(i64::unsigned_abs)
+}
+
+/// Returns the Job's timeout in seconds, unless it was raised after it had stopped `attempt`.
+fn find_reached_timeout(snapshot: &JobSnapshot, attempt: &Attempt) -> Option<u64> {
+    let limit = steering::find_timeout(&snapshot.job)?.as_secs();
+    // Either time can be rounded to a second.
+    let lifetime = attempt.finished_at.as_second() - attempt.created_at.as_second() + 2;
+    (lifetime.unsigned_abs() >= limit).then_some(limit)
 }
 
 fn is_from_earlier_run(snapshot: &JobSnapshot, attempt: &Attempt) -> bool {
@@ -322,8 +330,8 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         mebibytes if mebibytes % 1024 == 0 => format!("{}Gi", mebibytes / 1024),
         mebibytes => format!("{mebibytes}Mi"),
     });
-    let timeout = examples("DeadlineExceeded").next().and_then(|_| {
-        let seconds = steering::find_timeout(&snapshot.job)?.as_secs();
+    let timeout = examples("DeadlineExceeded").next().and_then(|example| {
+        let seconds = find_reached_timeout(snapshot, example)?;
         let max = find_run_time(snapshot, MAX_RUN_TIME_ANNOTATION).unwrap_or(u64::MAX);
         if seconds >= max {
             let note =
