@@ -76,11 +76,13 @@ pub async fn delete(
         }
         context.client.delete(&object.path(), &body).await
     };
-    // Only the order of types matters, and concurrent deletions share the server's syncs.
+    // Concurrent deletions share the server's syncs. Types keep their order, as do a name's runs.
+    let concurrency = if named.is_empty() { MAX_CONCURRENT_REQUESTS } else { 1 };
     let groups = selected.chunk_by(|one, next| one.resource.plural == next.resource.plural);
-    let groups = Vec::from_iter(groups.map(|group| {
-        stream::iter(Vec::from_iter(group.iter().map(&send))).buffered(MAX_CONCURRENT_REQUESTS)
-    }));
+    let groups =
+        Vec::from_iter(groups.map(|group| {
+            stream::iter(Vec::from_iter(group.iter().map(&send))).buffered(concurrency)
+        }));
     let mut responses = stream::iter(groups).flatten();
     for object in &selected {
         let Some(response) = responses.next().await else { break };
