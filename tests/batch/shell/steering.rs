@@ -41,7 +41,7 @@ fn why_does_not_blame_a_timeout_that_was_raised_later() {
         piecework update $JOB --timeout 1h
         piecework why $JOB > why
         grep DeadlineExceeded why
-        exits 1 grep -e --timeout why
+        exits 1 grep -E -e '--timeout (3600|7200)s' why
     "#;
     check_modes(&["--host"], script);
 }
