@@ -8,7 +8,8 @@ chmod +x rare.rb
 
 each -- sed -i 's/^/ /' {}
 check -- sed -i 's/^/ /' a.py b.py
-each -- bash append.sh {} rows
+# Items that all see the same change could have witnessed an edit, so some must start later.
+check -j2 --each f=a.py,b.py,c.py,d.py -- bash append.sh {} rows
 check -j1 --each f=a.py,b.py,c.py -- ./rare.rb {}
 each --shell -- 'echo {} > best'
 each -- echo report {} > report
