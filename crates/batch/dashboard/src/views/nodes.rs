@@ -149,7 +149,7 @@ pub(super) async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<No
         }
     }
     let owners = waiting.iter().map(|group| (&group.owner.namespace, &group.owner.name));
-    let jobs = find_rows(&gateway, scope, owners.collect(), false).await;
+    let jobs = find_rows(&gateway, owners.collect()).await;
     Ok(Json(NodeList { nodes, waiting, jobs, warnings }))
 }
 

@@ -9,13 +9,21 @@ use axum::{
     Json,
     extract::{Query, State, rejection::QueryRejection},
 };
+use futures::{StreamExt, stream};
 use piecework_batch_api::kinds::QUEUE;
 use piecework_client::{
     clock::{Clock, SystemClock},
-    untyped::append_query,
+    untyped::{ApiClient, append_query},
 };
-use piecework_explain::queue::{QueueView, Reservation};
-use piecework_jobs::state::queue::read_queue;
+use piecework_explain::{
+    JobSnapshot,
+    queue::{QueueView, Reservation},
+};
+use piecework_jobs::{
+    history::{HistoryClient, bucket::estimate_items},
+    object::requests::get_job,
+    state::queue::read_queue,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -27,6 +35,7 @@ use super::{
 use crate::{ApiError, Gateway, Mode};
 
 const MAX_WAITING_JOBS: usize = 100;
+const CONCURRENT_READS: usize = 8;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -70,37 +79,45 @@ pub(super) async fn get_queue(
     view.notes = [warnings.0, view.notes].concat();
     let running = view.running.iter().map(|job| (&job.namespace, &job.name));
     let listed = running.chain(view.waiting.iter().map(|job| (&job.namespace, &job.name)));
-    let mut jobs = find_rows(&gateway, namespace, listed.collect(), true).await;
+    let mut jobs = find_rows(&gateway, listed.collect()).await;
     gateway.caches.rates.update(jobs.values_mut(), SystemClock.now());
     Ok(Json(Queue { jobs, reserved: std::mem::take(&mut view.reservations), view }))
 }
 
-/// Returns the rows of the `listed` runs, by `NAMESPACE/NAME`. Their starts exclude the time in
-/// the queue only `with_starts`, which reads the history.
+/// Returns the rows of the `listed` runs, by `NAMESPACE/NAME`. They are read one by one, because
+/// a page lists few of the Jobs that can wait.
 pub(super) async fn find_rows(
     gateway: &Gateway,
-    namespace: Option<&str>,
-    listed: BTreeSet<(&String, &String)>,
-    with_starts: bool,
+    mut listed: BTreeSet<(&String, &String)>,
 ) -> BTreeMap<String, JobRow> {
-    if listed.is_empty() {
-        return BTreeMap::new();
-    }
-    // A member of a team sees the whole queue, but only their own Jobs.
     let client = gateway.api();
-    let list = |namespace| gateway.caches.list_jobs(&client, namespace);
-    let own = &gateway.default_namespace;
-    let warnings = &mut Warnings::default();
-    let (mut jobs, namespace) = list_permitted(namespace.unwrap_or_default(), own, warnings, list)
-        .await
-        .unwrap_or_default();
-    if with_starts {
-        gateway.caches.records.append_archived(gateway, namespace, &mut jobs, warnings).await;
+    // A member of a team sees the whole queue, but only their own Jobs.
+    for namespace in BTreeSet::from_iter(listed.iter().map(|(namespace, _)| *namespace)) {
+        let path = build_path("/apis/batch/v1", Some(namespace), "jobs");
+        if client.get(&append_query(&path, &[("limit", "1")])).await.is_err() {
+            listed.retain(|(other, _)| *other != namespace);
+        }
     }
-    let rows = jobs.iter().map(|job| &job.row).filter(|row| !row.archived);
-    rows.filter(|row| listed.contains(&(&row.namespace, &row.run_name)))
-        .map(|row| (format!("{}/{}", row.namespace, row.run_name), row.clone()))
-        .collect()
+    let reads = listed.into_iter().map(|(namespace, name)| read_row(&client, namespace, name));
+    let rows = stream::iter(Vec::from_iter(reads)).buffer_unordered(CONCURRENT_READS);
+    let rows: Vec<Option<JobRow>> = rows.collect().await;
+    let add_key = |row: JobRow| (format!("{}/{}", row.namespace, row.run_name), row);
+    rows.into_iter().flatten().map(add_key).collect()
+}
+
+async fn read_row(client: &ApiClient, namespace: &str, name: &str) -> Option<JobRow> {
+    let job = estimate_items(get_job(client, namespace, name).await.ok()?);
+    let mut snapshot = JobSnapshot { job, ..JobSnapshot::default() };
+    let row = JobRow::from_snapshot(&snapshot);
+    // Only the record has a start that excludes the time in the queue.
+    if row.started_at.is_some()
+        && let Ok(Some(history)) = HistoryClient::discover_on_server(client).await
+        && let Ok(record) = history.get(namespace, &row.uid).await
+    {
+        snapshot.record = Some(record);
+        return Some(JobRow { started_at: JobRow::from_snapshot(&snapshot).started_at, ..row });
+    }
+    Some(row)
 }
 
 /// Returns a recent view. The read continues in the background if the future is dropped.
