@@ -34,7 +34,6 @@ exits 2 piecework wait jobs --all
 grep 'in job/0stale, 2 of 3 results may be stale' err
 
 piecework wait a b
-piecework wait job/a job/b --for condition=Complete
 piecework why a | grep 'job/a is complete'
 piecework results a | xargs | equals 'first1 first2'
 piecework logs b | equals first

@@ -4,14 +4,13 @@ use std::{pin::pin, time::Duration};
 
 use futures::StreamExt;
 use piecework_api::jsonpath::Template;
-use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::{
     Failure,
     discovery::Resources,
     object::{SelectedObject, wait_for_deletion},
     watcher::{Change, follow},
 };
-use piecework_jobs::{command::duration::parse_duration, history::HistoryClient};
+use piecework_jobs::command::duration::parse_duration;
 use serde_json::Value;
 
 use super::select::{Selection, select};
@@ -195,13 +194,6 @@ pub async fn wait(
                 }
             }
         };
-        let result = match result {
-            Err(failure) if failure.is_not_found() => match find_retired(context, object).await {
-                Some(job) if goal.is_met(&job)? => Ok(WaitOutcome::Met),
-                _ => Err(failure),
-            },
-            result => result,
-        };
         match result {
             Ok(WaitOutcome::Met) => context
                 .terminal
@@ -222,16 +214,6 @@ enum WaitOutcome {
     NotMet,
     /// The object was already absent with `--for=delete`. kubectl prints nothing in this case.
     Absent,
-}
-
-/// Returns the last state of a complete command, which a personal server can remove at any time.
-async fn find_retired(context: &Context, object: &SelectedObject) -> Option<Value> {
-    if object.resource.full_singular() != "job.batch" {
-        return None;
-    }
-    let history = HistoryClient::discover_on_server(&context.client).await.ok()??;
-    let record = history.get(&object.namespace, &object.name).await.ok()?;
-    record.job.filter(|_| record.command.is_some() && record.outcome == JobOutcome::Complete)
 }
 
 async fn check_once(
